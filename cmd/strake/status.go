@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type statusCmd struct{}
@@ -106,7 +106,7 @@ func printStatus(s node.Status) {
 			actual = append(actual, state+" on "+strings.Join(on[state], ", "))
 		}
 		verdict := string(u.Verdict.Kind)
-		if !u.Verdict.Since.IsZero() && !u.Verdict.OK && u.Verdict.Kind != registry.Unhealthy { // Since is then its start
+		if !u.Verdict.Since.IsZero() && !u.Verdict.OK && u.Verdict.Kind != record.Unhealthy { // Since is then its start
 			verdict += " since " + u.Verdict.Since.Local().Format(time.DateTime)
 		}
 		if u.Verdict.Restarts > 0 {

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -96,11 +97,11 @@ func TestSharedRecordsKeepTheFieldsOfALaterVersion(t *testing.T) {
 
 	const name = "db.container"
 	reg := registry.New(store, registry.Config{})
-	ok(t, reg.CreateUnit(ctx, name, container("db:1"), registry.Launched))
-	changed("a new file", reg.ReplaceUnit(ctx, name, container("db:2"), registry.Launched))
+	ok(t, reg.CreateUnit(ctx, name, container("db:1"), record.Launched))
+	changed("a new file", reg.ReplaceUnit(ctx, name, container("db:2"), record.Launched))
 	ok(t, reg.RollOut(ctx, name, container("db:3")))
 	rollout := *must(reg.Unit(ctx, name)).Rollout
-	rollout.State = registry.RolloutUpdating
+	rollout.State = record.RolloutUpdating
 	changed("a rollout", reg.SetRollout(ctx, rollout))
 	changed("a swap", reg.SwapFile(ctx, name, rollout.Old, rollout.New))
 	ok(t, reg.RecordVolumes(ctx, must(reg.Layout(ctx)), name, "m1"))
@@ -111,23 +112,23 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 	ctx, store := t.Context(), memory.New()
 	defer store.Close()
 	reg := registry.New(store, registry.Config{})
-	must(reg.Join(ctx, registry.Machine{ID: "new"}, "", time.Hour))
+	must(reg.Join(ctx, record.Machine{ID: "new"}, "", time.Hour))
 	must(store.Set(ctx, registry.DefaultPrefix+"machines/old/object", `{"ID":"old","Identity":"old"}`, kv.SetOptions{}))
-	ok(t, reg.CreateUnit(ctx, "db.container", container("db"), registry.Launched))
+	ok(t, reg.CreateUnit(ctx, "db.container", container("db"), record.Launched))
 	ok(t, reg.RollOut(ctx, "db.container", container("db:2")))
 	untied := container("db", unit.Option{Section: "X-Fleet", Name: "Untie", Value: "rows"})
 	for what, err := range map[string]error{
-		"create":   reg.CreateUnit(ctx, "other.container", untied, registry.Launched),
-		"replace":  reg.ReplaceUnit(ctx, "db.container", untied, registry.Launched),
+		"create":   reg.CreateUnit(ctx, "other.container", untied, record.Launched),
+		"replace":  reg.ReplaceUnit(ctx, "db.container", untied, record.Launched),
 		"roll out": reg.RollOut(ctx, "db.container", untied),
 	} {
-		if _, invalid := errors.AsType[*registry.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 1") {
+		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 1") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
 	}
 	if !must(reg.Unit(ctx, "db.container")).RollingOut() {
 		t.Error("a refusal has ended the rollout")
 	}
-	must(reg.Join(ctx, registry.Machine{ID: "old", Identity: "old"}, "", time.Hour))
+	must(reg.Join(ctx, record.Machine{ID: "old", Identity: "old"}, "", time.Hour))
 	ok(t, reg.RollOut(ctx, "db.container", untied))
 }

@@ -26,7 +26,7 @@ import (
 	fleetapi "github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -189,7 +189,7 @@ func TestOnlyAnAdminSeesPasswordsAndEachChangeHasItsAuthor(t *testing.T) {
 			"db.env":       {Data: []byte("C=hunter5\n")},
 		})
 		must(t, err)
-		must(t, client.PutUnit(ctx, fleetapi.NewUnit("db.container", folder.Units[0].File, registry.Inactive)))
+		must(t, client.PutUnit(ctx, fleetapi.NewUnit("db.container", folder.Units[0].File, record.Inactive)))
 		plan, err := deploy.NewPlan(ctx, client, deploy.Folder{Units: folder.Units[1:]}, deploy.PlanOptions{})
 		must(t, err)
 		must(t, plan.Apply(ctx, client, deploy.WaitOptions{}))
@@ -219,7 +219,7 @@ func TestOnlyAnAdminSeesPasswordsAndEachChangeHasItsAuthor(t *testing.T) {
 		}
 	}
 
-	must(t, c.fleet(operator).SetDesiredState(ctx, "web.service", registry.Loaded))
+	must(t, c.fleet(operator).SetDesiredState(ctx, "web.service", record.Loaded))
 	c.send(operator, "POST /units/web.service", "action=launched")
 	c.send(operator, "POST /machines/m1", "action=cordoned")
 	must(t, client.DestroyUnit(ctx, "db.container"))
@@ -239,7 +239,7 @@ func TestOnlyAnAdminSeesPasswordsAndEachChangeHasItsAuthor(t *testing.T) {
 	must(t, err)
 	history := ""
 	for _, e := range events {
-		if e.Kind == registry.EventChange && strings.HasPrefix(e.Text, e.Author+" has ") {
+		if e.Kind == record.EventChange && strings.HasPrefix(e.Text, e.Author+" has ") {
 			history += e.Text + "\n"
 		}
 	}

@@ -47,6 +47,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -61,13 +62,13 @@ type Config struct {
 	// should not run on the machine.
 	Runner unit.Runner
 	// Machine describes the machine. Run registers it.
-	Machine registry.Machine
+	Machine record.Machine
 	// Facts returns the current value of Machine.Facts. The agent calls it at its start, and once per
 	// TTL. Default: the facts do not change. A Runner that is a [unit.FactFinder] adds its own.
 	Facts func(context.Context) map[string]string
 	// Conditions returns what the machine cannot do now. It must not wait. The agent calls it every five
 	// seconds. Default: none.
-	Conditions func(context.Context) registry.Conditions
+	Conditions func(context.Context) record.Conditions
 	// TTL is the time after which the machine and the states of its units expire
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
@@ -144,12 +145,12 @@ type Agent struct {
 	leases    *leases
 	earlier   *earlierLease
 	ttl       *machineTTL
-	unsteady  atomic.Pointer[time.Time]         // end of the condition KeepsGettingLost
-	returned  chan struct{}                     // capacity 1; has an element if the machine may have been lost
-	asked     chan struct{}                     // capacity 1; has an element if a caller has seen the conditions
-	waiting   atomic.Pointer[[]registry.Notice] // see WaitingAlone
-	joined    chan struct{}                     // closed when registration is set
-	done      chan struct{}                     // closed when Run has returned
+	unsteady  atomic.Pointer[time.Time]       // end of the condition KeepsGettingLost
+	returned  chan struct{}                   // capacity 1; has an element if the machine may have been lost
+	asked     chan struct{}                   // capacity 1; has an element if a caller has seen the conditions
+	waiting   atomic.Pointer[[]record.Notice] // see WaitingAlone
+	joined    chan struct{}                   // closed when registration is set
+	done      chan struct{}                   // closed when Run has returned
 
 	mu           sync.Mutex
 	cancel       context.CancelFunc     // ends Run; nil before Run
@@ -258,7 +259,7 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // join registers the machine. It fails only if ctx ends.
-func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Registration, err error) {
+func (a *Agent) join(ctx context.Context, m record.Machine) (reg *registry.Registration, err error) {
 	incarnation := rand.Text()
 	err = a.retry(ctx, "machine registration failed", func() error {
 		hasReturned, err := a.cfg.Registry.HasSeen(ctx, m.ID)
@@ -320,7 +321,7 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 }
 
 // describe returns the machine with the facts of the Runner and those of the Config, which take precedence.
-func (a *Agent) describe(ctx context.Context) registry.Machine {
+func (a *Agent) describe(ctx context.Context) record.Machine {
 	m, facts := a.cfg.Machine, a.cfg.Machine.Facts
 	if a.cfg.Facts != nil {
 		facts = a.cfg.Facts(ctx)

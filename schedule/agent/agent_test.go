@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -57,7 +58,7 @@ func (e *env) startAgentWith(runner unit.Runner) {
 		Registry:   registry.New(e.store, registry.Config{SecretKey: secretKey}),
 		SecretsDir: e.secrets,
 		Runner:     runner,
-		Machine:    registry.Machine{ID: "m1", Identity: "disk-1"},
+		Machine:    record.Machine{ID: "m1", Identity: "disk-1"},
 		TTL:        ttl,
 	})
 	if err != nil {
@@ -70,7 +71,7 @@ func (e *env) startAgentWith(runner unit.Runner) {
 	synctest.Wait()
 }
 
-func (e *env) create(name string, desired registry.State, text string) {
+func (e *env) create(name string, desired record.State, text string) {
 	e.Helper()
 	f, err := unit.Parse([]byte(text))
 	e.ok(err)
@@ -78,7 +79,7 @@ func (e *env) create(name string, desired registry.State, text string) {
 }
 
 // scheduled creates a unit and schedules it on the machine.
-func (e *env) scheduled(name string, desired registry.State) {
+func (e *env) scheduled(name string, desired record.State) {
 	e.Helper()
 	e.create(name, desired, "[Service]\nExecStart=/bin/true\n")
 	e.ok(e.reg.Schedule(e.Context(), name, "m1"))
@@ -141,14 +142,14 @@ func TestASecretIsOnTheMachineOnlyWhileAUnitNeedsIt(t *testing.T) {
 				e.Fatalf("%s: the file contains %q, want %q", when, got, want)
 			}
 		}
-		e.create("db.service", registry.Loaded, "[X-Fleet]\nSecrets=password\n")
+		e.create("db.service", record.Loaded, "[X-Fleet]\nSecrets=password\n")
 		e.ok(e.reg.Schedule(ctx, "db.service", "m1"))
-		e.scheduled("other.service", registry.Launched)
+		e.scheduled("other.service", record.Launched)
 		e.want("without the secret", "db.service is published but not loaded; other.service active launched")
 		e.ok(e.reg.SetSecret(ctx, "password", []byte("one")))
 		wantFile("after load", "one")
 		e.ok(e.reg.SetSecret(ctx, "password", []byte("two")))
-		e.ok(e.reg.SetDesiredState(ctx, "db.service", registry.Launched))
+		e.ok(e.reg.SetDesiredState(ctx, "db.service", record.Launched))
 		wantFile("after start", "two")
 		e.ok(e.reg.Reschedule(ctx, "db.service", "m1", "m2"))
 		wantFile("after a move", "")
@@ -158,31 +159,31 @@ func TestASecretIsOnTheMachineOnlyWhileAUnitNeedsIt(t *testing.T) {
 func TestAgentFollowsTheDesiredState(t *testing.T) {
 	withAgent(t, func(e *env) {
 		ctx := e.Context()
-		e.scheduled("a.service", registry.Launched)
-		e.scheduled("b.service", registry.Loaded)
-		e.create("g.service", registry.Launched, "[X-Fleet]\nGlobal=yes\n")
-		e.create("x.service", registry.Launched, "[Service]\nExecStart=/bin/true\n")
+		e.scheduled("a.service", record.Launched)
+		e.scheduled("b.service", record.Loaded)
+		e.create("g.service", record.Launched, "[X-Fleet]\nGlobal=yes\n")
+		e.create("x.service", record.Launched, "[Service]\nExecStart=/bin/true\n")
 		e.want("scheduled", "a.service active launched; b.service inactive loaded; g.service active ")
 
-		e.ok(e.reg.SetDesiredState(ctx, "a.service", registry.Loaded))
-		e.ok(e.reg.SetDesiredState(ctx, "b.service", registry.Launched))
+		e.ok(e.reg.SetDesiredState(ctx, "a.service", record.Loaded))
+		e.ok(e.reg.SetDesiredState(ctx, "b.service", record.Launched))
 		e.want("states swapped", "a.service inactive loaded; b.service active launched; g.service active ")
 
 		e.ok(e.reg.Unschedule(ctx, "a.service", "m1"))
 		e.ok(e.reg.DestroyUnit(ctx, "b.service"))
-		e.ok(e.reg.SetDesiredState(ctx, "g.service", registry.Inactive))
+		e.ok(e.reg.SetDesiredState(ctx, "g.service", record.Inactive))
 		e.want("gone", "")
 	})
 }
 
 func TestAgentReloadsAUnitWithAChangedFile(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.want("first", "a.service active launched")
 		e.runner.log = nil
 		f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/false\n"))
 		e.ok(err)
-		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, registry.Launched))
+		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, record.Launched))
 		e.want("second", "a.service active launched")
 		if got, want := strings.Join(e.runner.log, ", "), "unload a.service, load a.service, start a.service"; got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -192,7 +193,7 @@ func TestAgentReloadsAUnitWithAChangedFile(t *testing.T) {
 
 func TestMetadataSelectsGlobalUnits(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.create("g.service", registry.Launched, "[X-Fleet]\nGlobal=yes\nMachineMetadata=role=db\n")
+		e.create("g.service", record.Launched, "[X-Fleet]\nGlobal=yes\nMachineMetadata=role=db\n")
 		e.want("without metadata", "")
 		e.ok(e.reg.SetMetadata(e.Context(), "m1", "role", "db"))
 		e.want("with metadata", "g.service active ")
@@ -204,8 +205,8 @@ func TestMetadataSelectsGlobalUnits(t *testing.T) {
 func TestFailedUnitDoesNotAffectOthers(t *testing.T) {
 	withAgent(t, func(e *env) {
 		e.runner.refuse("load", "bad.service", true)
-		e.scheduled("bad.service", registry.Launched)
-		e.scheduled("good.service", registry.Launched)
+		e.scheduled("bad.service", record.Launched)
+		e.scheduled("good.service", record.Launched)
 		e.want("refused", "bad.service is published but not loaded; good.service active launched")
 		e.runner.refuse("load", "bad.service", false)
 		time.Sleep(6 * time.Second)
@@ -220,7 +221,7 @@ func TestFailedUnitDoesNotAffectOthers(t *testing.T) {
 		e.want("unloaded", "good.service active launched")
 
 		e.runner.refuse("load", "worse.service", true)
-		e.scheduled("worse.service", registry.Launched)
+		e.scheduled("worse.service", record.Launched)
 		e.want("another", "good.service active launched; worse.service is published but not loaded")
 		e.ok(e.reg.DestroyUnit(e.Context(), "worse.service"))
 		e.runner.log = nil
@@ -246,7 +247,7 @@ func TestAgentPublishesLoadErrors(t *testing.T) {
 			return b.String()
 		}
 		e.runner.refuse("load", "a.service", true)
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		if got, want := published(), `error inactive dead "refused", new file: true`; got != want {
 			t.Errorf("refused: got %s, want %s", got, want)
 		}
@@ -259,7 +260,7 @@ func TestAgentPublishesLoadErrors(t *testing.T) {
 		e.runner.refuse("load", "a.service", false)
 		f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/false\n"))
 		e.ok(err)
-		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, registry.Launched))
+		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, record.Launched))
 		if got, want := published(), `loaded active running "", new file: true`; got != want {
 			t.Errorf("new file: got %s, want %s", got, want)
 		}
@@ -278,7 +279,7 @@ func TestAgentPublishesTheHealthOfActiveUnits(t *testing.T) {
 			}
 		}
 		file := filepath.Join(e.TempDir(), "healthy")
-		e.create("a.service", registry.Launched, "[Service]\nExecStart=/bin/true\n[X-Fleet]\nHealthCheck=test -e "+file+"\n")
+		e.create("a.service", record.Launched, "[Service]\nExecStart=/bin/true\n[X-Fleet]\nHealthCheck=test -e "+file+"\n")
 		e.ok(e.reg.Schedule(e.Context(), "a.service", "m1"))
 		want("started", "health check failed: exit status 1")
 		e.ok(os.WriteFile(file, nil, 0o600))
@@ -323,9 +324,9 @@ func TestANewAgentKeepsTheHealthOfAProcessUntilItsFirstCheck(t *testing.T) {
 				e.Errorf("got %+v, want health %q", states, want)
 			}
 		}
-		e.scheduled("a.service", registry.Launched)
-		restart(func() { check.passes <- struct{}{} }, registry.Healthy)
-		restart(func() {}, registry.Healthy)
+		e.scheduled("a.service", record.Launched)
+		restart(func() { check.passes <- struct{}{} }, record.Healthy)
+		restart(func() {}, record.Healthy)
 		restart(func() { // another process
 			time.Sleep(time.Second)
 			e.ok(e.runner.Stop(e.Context(), "a.service"))
@@ -336,11 +337,11 @@ func TestANewAgentKeepsTheHealthOfAProcessUntilItsFirstCheck(t *testing.T) {
 
 func TestSlowStopDoesNotBlockOtherUnits(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("slow.service", registry.Launched)
+		e.scheduled("slow.service", record.Launched)
 		e.want("running", "slow.service active launched")
 		e.runner.stopSlowly("slow.service", time.Minute, "active")
 		e.ok(e.reg.Unschedule(e.Context(), "slow.service", "m1"))
-		e.scheduled("next.service", registry.Launched)
+		e.scheduled("next.service", record.Launched)
 		time.Sleep(6 * time.Second)
 		e.want("stopping", "next.service active launched; slow.service active inactive")
 		time.Sleep(time.Minute)
@@ -351,12 +352,12 @@ func TestSlowStopDoesNotBlockOtherUnits(t *testing.T) {
 func TestAgentWaitsForTheStopBeforeItReloadsAUnit(t *testing.T) {
 	withAgent(t, func(e *env) {
 		e.runner.stopSlowly("a.service", time.Minute, "deactivating")
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.want("running", "a.service active launched")
 		e.runner.log = nil
 		f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/false\n"))
 		e.ok(err)
-		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, registry.Launched))
+		e.ok(e.reg.ReplaceUnit(e.Context(), "a.service", f, record.Launched))
 		time.Sleep(30 * time.Second)
 		e.want("stopping", "a.service deactivating launched")
 		time.Sleep(31 * time.Second)
@@ -375,8 +376,8 @@ func TestAgentWaitsForTheStopBeforeItReloadsAUnit(t *testing.T) {
 
 func TestUnitsSurviveACrashAndANewAgentAdoptsThem(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
-		e.scheduled("b.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
+		e.scheduled("b.service", record.Launched)
 		e.want("running", "a.service active launched; b.service active launched")
 		e.stop()
 		e.ok(<-e.ended)
@@ -407,7 +408,7 @@ func TestUnitsSurviveACrashAndANewAgentAdoptsThem(t *testing.T) {
 
 func TestAfterABootNoStateFromBeforeItCountsAsCurrent(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.want("running", "a.service active launched")
 		e.stop()
 		e.ok(<-e.ended)
@@ -423,7 +424,7 @@ func TestAfterABootNoStateFromBeforeItCountsAsCurrent(t *testing.T) {
 
 func TestNewAgentDoesNotRepeatAFinishedJob(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("job.service", registry.Launched)
+		e.scheduled("job.service", record.Launched)
 		e.want("running", "job.service active launched")
 		e.runner.set("job.service", "inactive")
 		e.stop()
@@ -439,9 +440,9 @@ func TestNewAgentDoesNotRepeatAFinishedJob(t *testing.T) {
 
 func TestShutdownRemovesUnitsAndMachine(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
-		e.create("g.service", registry.Launched, "[X-Fleet]\nGlobal=yes\n")
-		elsewhere := registry.UnitState{Unit: "g.service", Machine: "m2", State: unit.State{Name: "g.service", Hash: unit.Hash{1}}}
+		e.scheduled("a.service", record.Launched)
+		e.create("g.service", record.Launched, "[X-Fleet]\nGlobal=yes\n")
+		elsewhere := record.UnitState{Unit: "g.service", Machine: "m2", State: unit.State{Name: "g.service", Hash: unit.Hash{1}}}
 		e.ok(e.reg.PublishState(e.Context(), elsewhere, time.Hour))
 		e.want("running", "a.service active launched; g.service active ")
 		e.ok(e.agent.Shutdown(e.Context()))
@@ -460,7 +461,7 @@ func TestShutdownRemovesUnitsAndMachine(t *testing.T) {
 
 func TestUnitsSurviveAnOutageOfTheRegistry(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.want("running", "a.service active launched")
 		e.runner.log = nil
 		e.store.begin()
@@ -491,7 +492,7 @@ func TestStatesAreOutdatedUntilAFailedWriteIsRepeated(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		want("without units", false)
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.want("running", "a.service active launched")
 		want("after a change", false)
 		e.store.begin()
@@ -508,7 +509,7 @@ func TestStatesAreOutdatedUntilAFailedWriteIsRepeated(t *testing.T) {
 func TestALateWriteLeavesNoOldState(t *testing.T) {
 	for then, want := range map[string]string{"active": "a.service active launched", "unloaded": ""} {
 		withAgent(t, func(e *env) {
-			e.scheduled("a.service", registry.Launched)
+			e.scheduled("a.service", record.Launched)
 			e.want("running", "a.service active launched")
 			e.store.delayNextState(10 * time.Second)
 			e.runner.set("a.service", "deactivating")
@@ -527,9 +528,9 @@ func TestAgentWaitsUntilTheMachineIDIsFree(t *testing.T) {
 		e.stop()
 		e.ok(<-e.ended)
 		time.Sleep(ttl)
-		clone, err := e.reg.Join(e.Context(), registry.Machine{ID: "m1", Identity: "disk-2"}, "x", ttl)
+		clone, err := e.reg.Join(e.Context(), record.Machine{ID: "m1", Identity: "disk-2"}, "x", ttl)
 		e.ok(err)
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		e.startAgent()
 		select {
 		case <-e.agent.Joined():

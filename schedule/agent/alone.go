@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -41,7 +42,7 @@ func (a *Agent) RunAlone(ctx context.Context) {
 
 // WaitingAlone names the units that RunAlone does not start, because their data is not as recorded. No state in
 // the store tells that.
-func (a *Agent) WaitingAlone() []registry.Notice {
+func (a *Agent) WaitingAlone() []record.Notice {
 	if all := a.waiting.Load(); all != nil {
 		return *all
 	}
@@ -57,11 +58,11 @@ func (a *Agent) startAlone(ctx context.Context) (stop func()) {
 }
 
 // ActiveUnits returns the launched units of Config.StateFile that are active. It needs no store.
-func (a *Agent) ActiveUnits(ctx context.Context) (active []registry.Unit, err error) {
+func (a *Agent) ActiveUnits(ctx context.Context) (active []record.Unit, err error) {
 	states, err := a.cfg.Runner.States(ctx)
 	saved := a.saved.units()
 	for _, s := range states {
-		if u := saved[s.Name].Unit; s.IsActive() && u.DesiredState == registry.Launched {
+		if u := saved[s.Name].Unit; s.IsActive() && u.DesiredState == record.Launched {
 			active = append(active, u)
 		}
 	}
@@ -130,7 +131,7 @@ func (r *reconciler) save() bool {
 		return true
 	}
 	for name, e := range r.assignment {
-		if u := r.desired[name]; u.stored != e.Unit.Hash || u.paused && u.Move.Cause != registry.MoveRestart {
+		if u := r.desired[name]; u.stored != e.Unit.Hash || u.paused && u.Move.Cause != record.MoveRestart {
 			delete(r.assignment, name)
 		} else {
 			if c := r.data.byUnit[name]; c != nil {
@@ -187,7 +188,7 @@ func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Tim
 		if keep {
 			now, err := r.registry.Unit(ctx, name)
 			keep = !errors.Is(err, registry.ErrUnitNotFound) &&
-				(err != nil || now.DesiredState != registry.Inactive && (now.Machine == "" || now.Machine == r.machine.ID))
+				(err != nil || now.DesiredState != record.Inactive && (now.Machine == "" || now.Machine == r.machine.ID))
 		}
 		if !keep {
 			delete(r.returning, name)

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -41,7 +42,7 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		a, err := agent.New(agent.Config{
 			Registry:    s.reg,
 			Runner:      s.runner,
-			Machine:     registry.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{registry.ServicesFact: "yes"}},
+			Machine:     record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{record.ServicesFact: "yes"}},
 			Dial:        network.Dial,
 			Heal:        true,
 			TTL:         ttl,
@@ -50,7 +51,7 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		s.ok(err)
 		go a.Run(t.Context())
 		synctest.Wait()
-		s.create("web.service", registry.Launched, "[Service]\nExecStart=/web\n[X-Fleet]\nHost=shop.example:8080\n")
+		s.create("web.service", record.Launched, "[Service]\nExecStart=/web\n[X-Fleet]\nHost=shop.example:8080\n")
 		s.ok(s.reg.Schedule(t.Context(), "web.service", "m1"))
 		f(s)
 	})
@@ -71,7 +72,7 @@ func (s *slowSite) serve(ctx context.Context) {
 	}
 }
 
-func (s *slowSite) state() registry.UnitState {
+func (s *slowSite) state() record.UnitState {
 	s.Helper()
 	synctest.Wait()
 	states, err := s.reg.States(s.Context(), "web.service")
@@ -81,9 +82,9 @@ func (s *slowSite) state() registry.UnitState {
 	return states[0]
 }
 
-func (s *slowSite) wantState(when string, isHealthy bool, serving registry.Serving) {
+func (s *slowSite) wantState(when string, isHealthy bool, serving record.Serving) {
 	s.Helper()
-	if got := s.state(); (got.Health == registry.Healthy) != isHealthy || got.Run.Serving != serving {
+	if got := s.state(); (got.Health == record.Healthy) != isHealthy || got.Run.Serving != serving {
 		s.Fatalf("%s: got the health %q and serving %q, want healthy: %v, and %q", when, got.Health, got.Run.Serving, isHealthy, serving)
 	}
 }
@@ -91,10 +92,10 @@ func (s *slowSite) wantState(when string, isHealthy bool, serving registry.Servi
 func TestABusyServerStaysTheLastResortOfItsSite(t *testing.T) {
 	withSlowSite(t, 0, func(s *slowSite) {
 		time.Sleep(time.Second)
-		s.wantState("started", true, registry.ServingReady)
+		s.wantState("started", true, record.ServingReady)
 		s.delay.Store(int64(time.Hour))
 		time.Sleep(8 * time.Second)
-		s.wantState("silent", false, registry.ServingUnchecked)
+		s.wantState("silent", false, record.ServingUnchecked)
 		overview, err := s.reg.Overview(s.Context())
 		s.ok(err)
 		if got := overview.Units[0].Problem; !strings.Contains(got, "it is busy, or hangs") {
@@ -113,9 +114,9 @@ func TestABusyServerFinishesItsRequestsBeforeAStop(t *testing.T) {
 			s.delay.Store(int64(time.Hour))
 			s.clients.Store(1)
 			time.Sleep(busyFor)
-			s.ok(s.reg.SetDesiredState(s.Context(), "web.service", registry.Loaded))
+			s.ok(s.reg.SetDesiredState(s.Context(), "web.service", record.Loaded))
 			time.Sleep(20 * time.Second)
-			s.wantState("with a client", false, registry.ServingWithdrawn)
+			s.wantState("with a client", false, record.ServingWithdrawn)
 			s.clients.Store(0)
 			time.Sleep(5 * time.Second)
 			if got := s.state().State; got.IsActive() {

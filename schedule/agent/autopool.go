@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -26,7 +26,7 @@ type offerTaker interface {
 }
 
 // autoWish returns the wish of a unit in a group without Copies=, and notes its offers.
-func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine registry.Machine, desired map[string]desiredUnit) registry.VolumeGroup {
+func (p *pooling) autoWish(want record.VolumeGroup, u desiredUnit, machine record.Machine, desired map[string]desiredUnit) record.VolumeGroup {
 	var leaving, merging, offered []unit.Volume
 	for _, v := range u.Profile.Volumes {
 		if v.ReadOnly || u.Profile.Unpinned || u.Global() {
@@ -53,7 +53,7 @@ func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine reg
 		want.Copies = 0
 	}
 	_, takesOffers := p.pool.(offerTaker)
-	hasPool := takesOffers && machine.Facts[registry.PoolFact] != ""
+	hasPool := takesOffers && machine.Facts[record.PoolFact] != ""
 	if hasPool && want.Volumes == nil && offered != nil {
 		p.offers[u.Name] = offered
 	}

@@ -2,7 +2,7 @@ package agent
 
 import (
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -40,5 +40,5 @@ func checkBarrier(c *candidate) decision {
 	if c.unit.barrier == "" || c.op != start || !c.isDue {
 		return decision{}
 	}
-	return decision{outcome: mustRefuse, finding: registry.Notice{Code: code.UnitUnconfined, Text: c.unit.barrier}}
+	return decision{outcome: mustRefuse, finding: record.Notice{Code: code.UnitUnconfined, Text: c.unit.barrier}}
 }

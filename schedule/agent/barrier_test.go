@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ func TestABarrierHoldsAUnitAndItsTimerUntilItEnds(t *testing.T) {
 		e.ok(<-e.ended)
 		var isOver atomic.Bool
 		a, err := agent.New(agent.Config{
-			Registry: e.reg, Runner: e.runner, Machine: registry.Machine{ID: "m1", Identity: "disk-1"}, TTL: ttl, Heal: true,
+			Registry: e.reg, Runner: e.runner, Machine: record.Machine{ID: "m1", Identity: "disk-1"}, TTL: ttl, Heal: true,
 			Barrier: func(u unit.Unit) string {
 				if isOver.Load() || u.Name == "free.service" || u.Name == "job.timer" {
 					return ""
@@ -26,10 +26,10 @@ func TestABarrierHoldsAUnitAndItsTimerUntilItEnds(t *testing.T) {
 		})
 		e.ok(err)
 		go a.Run(e.Context())
-		e.scheduled("free.service", registry.Launched)
-		e.scheduled("held.service", registry.Launched)
-		e.scheduled("job.service", registry.Loaded)
-		e.create("job.timer", registry.Launched, "[Timer]\nOnCalendar=daily\n")
+		e.scheduled("free.service", record.Launched)
+		e.scheduled("held.service", record.Launched)
+		e.scheduled("job.service", record.Loaded)
+		e.create("job.timer", record.Launched, "[Timer]\nOnCalendar=daily\n")
 		e.ok(e.reg.Schedule(e.Context(), "job.timer", "m1"))
 
 		time.Sleep(time.Hour)

@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -87,8 +87,8 @@ type decision struct {
 	outcome outcome
 	// finding is the reason. With Problem, its Text becomes the error of the unit. The short waits of a
 	// normal start have no Code, and are not published: each would cost a write.
-	finding registry.Notice
-	fault   registry.DataFault // for Run.Data
+	finding record.Notice
+	fault   record.DataFault // for Run.Data
 	step    step
 	// stopsTriggers keeps the timers, sockets and paths of the unit stopped. They would fail without it.
 	stopsTriggers bool
@@ -96,12 +96,12 @@ type decision struct {
 
 func waitQuietly(text string) decision { return waitFor("", text) }
 
-func waitFor(code registry.FindingCode, text string) decision {
-	return decision{outcome: mustWait, finding: registry.Notice{Code: code, Text: text}}
+func waitFor(code record.FindingCode, text string) decision {
+	return decision{outcome: mustWait, finding: record.Notice{Code: code, Text: text}}
 }
 
-func refuse(code registry.FindingCode, text string) decision {
-	return decision{outcome: mustRefuse, finding: registry.Notice{Code: code, Text: text, Problem: true}}
+func refuse(code record.FindingCode, text string) decision {
+	return decision{outcome: mustRefuse, finding: record.Notice{Code: code, Text: text, Problem: true}}
 }
 
 func (d decision) holds() bool { return d.outcome != mayGo }

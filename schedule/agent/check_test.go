@@ -6,16 +6,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 func newCandidate(op operation) *candidate {
-	return &candidate{op: op, unit: desiredUnit{Unit: registry.Unit{Name: "a.service", DesiredState: registry.Launched}}}
+	return &candidate{op: op, unit: desiredUnit{Unit: record.Unit{Name: "a.service", DesiredState: record.Launched}}}
 }
 
-func missingRows() registry.DataFault {
-	return registry.DataFault{Volume: "rows", Reason: "is missing", Code: "data-missing"}
+func missingRows() record.DataFault {
+	return record.DataFault{Volume: "rows", Reason: "is missing", Code: "data-missing"}
 }
 
 func verb(d decision) string { return [...]string{"go", "wait", "refuse", "unload"}[d.outcome] }
@@ -64,7 +64,7 @@ func TestTheFirstCheckThatHoldsAUnitDecides(t *testing.T) {
 
 func TestOnlyARunThatBeganOnTheRightDataOutlivesAFault(t *testing.T) {
 	since := time.Unix(1, 0)
-	unreadable := registry.DataFault{Volume: "rows", Unreadable: true}
+	unreadable := record.DataFault{Volume: "rows", Unreadable: true}
 	for _, test := range []struct {
 		active string
 		data   dataFacts
@@ -88,22 +88,22 @@ func TestOnlyARunThatBeganOnTheRightDataOutlivesAFault(t *testing.T) {
 
 func TestTheStateHasTheCodeAndTheFieldsOfEarlierVersions(t *testing.T) {
 	c := newCandidate(load)
-	want := func(load string, run registry.Run) {
+	want := func(load string, run record.Run) {
 		t.Helper()
-		got := unitReport{state: c.state}.show(c.unit, registry.Run{}, runChecks(c), retry{})
+		got := unitReport{state: c.state}.show(c.unit, record.Run{}, runChecks(c), retry{})
 		if got.state.Load != load || got.run != run {
 			t.Errorf("got %q with %+v, want %q with %+v", got.state.Load, got.run, load, run)
 		}
 	}
 	c.data.isVoid = true
 	c.images.isAwaited = true
-	want("", registry.Run{})
+	want("", record.Run{})
 	c.pool.isCopying = true
-	want("not-found", registry.Run{Hold: "unit-copying", Copying: true})
+	want("not-found", record.Run{Hold: "unit-copying", Copying: true})
 	c.noLease = errNoQuorum
-	want("not-found", registry.Run{Hold: "unit-no-lease", NoLease: errNoQuorum.Error()})
+	want("not-found", record.Run{Hold: "unit-no-lease", NoLease: errNoQuorum.Error()})
 	c.data.fault = missingRows()
-	want("error", registry.Run{Hold: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
+	want("error", record.Run{Hold: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
 	c.state = unit.State{Name: "a.service", Load: "loaded", Active: "active"}
-	want("loaded", registry.Run{Data: missingRows()})
+	want("loaded", record.Run{Data: missingRows()})
 }

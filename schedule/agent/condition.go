@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -20,24 +21,24 @@ const (
 
 // Conditions returns the result of Config.Conditions, and adds whether the machine keeps getting lost. If
 // the engine does not know them yet, the agent publishes them at once.
-func (a *Agent) Conditions(ctx context.Context) registry.Conditions {
+func (a *Agent) Conditions(ctx context.Context) record.Conditions {
 	defer wait.Notify(a.asked)
 	return a.conditions(ctx)
 }
 
-func (a *Agent) conditions(ctx context.Context) registry.Conditions {
-	all := registry.Conditions{}
+func (a *Agent) conditions(ctx context.Context) record.Conditions {
+	all := record.Conditions{}
 	if a.cfg.Conditions != nil {
 		maps.Copy(all, a.cfg.Conditions(ctx))
 	}
 	if until := a.unsteady.Load(); until != nil && time.Now().Before(*until) {
-		all[registry.KeepsGettingLost] = fmt.Sprintf("it was lost at least %d times within %.0f minutes", maxLosses, lossWindow.Minutes())
+		all[record.KeepsGettingLost] = fmt.Sprintf("it was lost at least %d times within %.0f minutes", maxLosses, lossWindow.Minutes())
 	}
 	return all
 }
 
 // keepDescribing publishes changed facts and conditions until ctx ends. The machine m is registered.
-func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, m registry.Machine) {
+func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, m record.Machine) {
 	_, finds := a.cfg.Runner.(unit.FactFinder)
 	// The engine records a loss a moment after the return, so the events are read in two rounds.
 	for reads, described, isStored := 0, time.Now(), true; ; {
@@ -73,9 +74,9 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 // countLosses reads the events, because a machine that loses power cannot count for itself.
 func (a *Agent) countLosses(ctx context.Context) error {
 	events, err := a.cfg.Registry.Events(ctx, time.Now().Add(-lossWindow))
-	events = slices.DeleteFunc(events, func(e registry.Event) bool {
-		isInFuture := time.Until(e.Time) > registry.MaxClockOffset // it would count for as long as its clock was ahead
-		return e.Kind != registry.EventMachineLost || e.Machine != a.cfg.Machine.ID || isInFuture
+	events = slices.DeleteFunc(events, func(e record.Event) bool {
+		isInFuture := time.Until(e.Time) > record.MaxClockOffset // it would count for as long as its clock was ahead
+		return e.Kind != record.EventMachineLost || e.Machine != a.cfg.Machine.ID || isInFuture
 	})
 	if len(events) >= maxLosses {
 		a.unsteady.Store(new(events[len(events)-1].Time.Add(lossWindow)))

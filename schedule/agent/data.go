@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -50,7 +50,7 @@ type dataCheck struct {
 // occasion describes a unit at the begin of a look. Each change voids the look.
 type occasion struct {
 	stored     unit.Hash
-	desired    registry.State
+	desired    record.State
 	request    uint64
 	loaded     unit.Hash
 	active     string
@@ -96,7 +96,7 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 		d.byUnit[name] = c
 		changed = d.advance(ctx, u, s, c) || changed
 		if now.isOnItsWay && c.last.fault.Volume != "" {
-			c.last.fault = registry.DataFault{}
+			c.last.fault = record.DataFault{}
 			c.isValid = false
 		}
 	}
@@ -148,9 +148,9 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 }
 
 // fault returns the result of the last look. It omits data that the next start may still mount.
-func (c *dataCheck) fault() registry.DataFault {
+func (c *dataCheck) fault() record.DataFault {
 	if c.last.isDoubtful && !c.refused {
-		return registry.DataFault{}
+		return record.DataFault{}
 	}
 	return c.last.fault
 }
@@ -172,7 +172,7 @@ func (d *dataChecks) void(name string) {
 
 // dataFacts is the result of the last look at the volumes of a unit.
 type dataFacts struct {
-	fault  registry.DataFault
+	fault  record.DataFault
 	isVoid bool      // the unit has changed since the look
 	passed time.Time // see dataCheck
 }
@@ -213,11 +213,11 @@ func checkData(c *candidate) decision {
 }
 
 // dataNotices describes the faults for a machine without a quorum, where no command can accept them.
-func (r *reconciler) dataNotices() (all []registry.Notice) {
+func (r *reconciler) dataNotices() (all []record.Notice) {
 	for _, name := range slices.Sorted(maps.Keys(r.decisions)) {
 		d := r.decisions[name].first(func(d decision) bool { return d.fault.Volume != "" })
 		if d.holds() {
-			all = append(all, registry.Notice{
+			all = append(all, record.Notice{
 				Code:    d.finding.Code,
 				Subject: d.finding.Subject,
 				Text:    name + " waits for its data: " + d.finding.Text,

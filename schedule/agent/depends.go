@@ -8,6 +8,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,8 +22,8 @@ const remoteDelay = time.Second
 // remoteLook is one read of an awaited unit from the store.
 type remoteLook struct {
 	begun   time.Time
-	unit    registry.Unit
-	verdict registry.Verdict
+	unit    record.Unit
+	verdict record.Verdict
 }
 
 // remoteUnit is an awaited unit that this machine does not have.
@@ -35,12 +36,12 @@ type remoteUnit struct {
 func (r *reconciler) delayStarts(ctx context.Context, records map[string]unitReport, actual map[string]unit.State) {
 	known := r.remote
 	r.remote = map[string]*remoteUnit{}
-	lookup := func(d unit.Dependency) (registry.Unit, registry.Verdict) {
+	lookup := func(d unit.Dependency) (record.Unit, record.Verdict) {
 		if u, isHere := r.desired[d.Unit]; isHere {
 			return u.original(), r.judge(u, records[d.Unit], "")
 		}
 		if !d.Ready { // the order of mere starts counts only on one machine
-			return registry.Unit{}, registry.Verdict{}
+			return record.Unit{}, record.Verdict{}
 		}
 		if r.remote[d.Unit] == nil {
 			r.remote[d.Unit] = r.lookAt(ctx, d.Unit, known[d.Unit])
@@ -50,7 +51,7 @@ func (r *reconciler) delayStarts(ctx context.Context, records map[string]unitRep
 	r.delayed = map[string]depends.Obstacle{}
 	for name, u := range r.desired {
 		isAwaitingStart := !records[name].run.Started || actual[name].Hash != u.Hash
-		if u.DesiredState != registry.Launched || !isAwaitingStart {
+		if u.DesiredState != record.Launched || !isAwaitingStart {
 			continue
 		}
 		if o := depends.Check(u.Profile.Compose, lookup); o.IsSet() {
@@ -70,7 +71,7 @@ func (rec unitReport) waiting(o depends.Obstacle) unitReport {
 	rec.state.Error = o.String()
 	rec.state.Result = "success"
 	if o.IsFault() {
-		rec.state.Result = string(registry.CauseDependency)
+		rec.state.Result = string(record.CauseDependency)
 	}
 	return rec
 }
@@ -79,8 +80,8 @@ func (rec unitReport) waiting(o depends.Obstacle) unitReport {
 func (r *reconciler) lookAt(ctx context.Context, name string, u *remoteUnit) *remoteUnit {
 	if u == nil {
 		u = &remoteUnit{}
-		u.last.unit = registry.Unit{Name: name, DesiredState: registry.Launched}
-		u.last.verdict.Kind = registry.Starting
+		u.last.unit = record.Unit{Name: name, DesiredState: record.Launched}
+		u.last.verdict.Kind = record.Starting
 	}
 	isDue := u.pending != nil || r.isPast(u.last.begun.Add(remoteDelay))
 	if r.alone || !isDue {
@@ -115,11 +116,11 @@ func (l *remoteLook) read(ctx context.Context, reg *registry.Registry, name stri
 	}
 	states, err := reg.States(ctx, name)
 	l.unit = u
-	l.verdict = registry.Verdict{Kind: registry.Starting}
+	l.verdict = record.Verdict{Kind: record.Starting}
 	for _, s := range states {
 		counts := s.Machine == u.Machine || u.Global()
 		if counts && !trial.Works(l.verdict) {
-			l.verdict = registry.Judge(u, s, "")
+			l.verdict = record.Judge(u, s, "")
 		}
 	}
 	return err

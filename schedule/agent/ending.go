@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,34 +28,34 @@ func hasEndings(u desiredUnit) bool {
 
 // lastEnding returns the run that counts for the present file. A return to an earlier file is an update like any
 // other, unless it is a rollback.
-func lastEnding(u desiredUnit) registry.JobRun {
+func lastEnding(u desiredUnit) record.JobRun {
 	run := u.RunOf(u.stored)
-	isRolledBack := u.Rollout != nil && u.Rollout.State == registry.RolloutFailed
-	if run.Result == registry.JobSucceeded && run != u.LastRun() && !isRolledBack {
-		return registry.JobRun{}
+	isRolledBack := u.Rollout != nil && u.Rollout.State == record.RolloutFailed
+	if run.Result == record.JobSucceeded && run != u.LastRun() && !isRolledBack {
+		return record.JobRun{}
 	}
 	return run
 }
 
 // isDone reports whether a service has succeeded, and must not start.
 func (js *jobs) isDone(u desiredUnit) bool {
-	if !hasEndings(u) || u.DesiredState != registry.Launched {
+	if !hasEndings(u) || u.DesiredState != record.Launched {
 		return false
 	}
 	run := js.job(u).run
-	return run.Result == registry.JobSucceeded && run.Machine == js.machine
+	return run.Result == record.JobSucceeded && run.Machine == js.machine
 }
 
 // release lets a service that is done run again.
 func (j *job) release() {
-	if j.run.Result == registry.JobSucceeded {
-		j.run.Result = registry.JobReleased
+	if j.run.Result == record.JobSucceeded {
+		j.run.Result = record.JobReleased
 	}
 }
 
 // observeEnding releases a service that is no longer meant to run here. Now is its unit, if the machine has one.
 func (js *jobs) observeEnding(j *job, now desiredUnit) {
-	isOff := now.DesiredState != registry.Launched || now.paused
+	isOff := now.DesiredState != record.Launched || now.paused
 	if isOff && j.run.Machine == js.machine {
 		j.release()
 	}
@@ -79,7 +79,7 @@ func (r *reconciler) settle(u desiredUnit, s unit.State) bool {
 	case r.jobs.isDone(u), h.again != "", r.powerOff.begun.Load():
 	case s.Started && hasExited(s) && isOwnEnd && !u.paused:
 		j.run = r.jobs.newRun(u, "", cmp.Or(s.LastStart, s.Since))
-		j.finish(registry.JobSucceeded, s)
+		j.finish(record.JobSucceeded, s)
 		r.isPast(time.Now().Add(time.Millisecond)) // the next iteration stores the run
 	}
 	return r.jobs.isDone(u)
@@ -90,7 +90,7 @@ func hasExited(s unit.State) bool {
 }
 
 // withEnding corrects the Run of a service that may end.
-func (r *reconciler) withEnding(u desiredUnit, s unit.State, run registry.Run) registry.Run {
+func (r *reconciler) withEnding(u desiredUnit, s unit.State, run record.Run) record.Run {
 	switch {
 	case r.settle(u, s):
 		j := r.jobs.job(u)
@@ -103,21 +103,21 @@ func (r *reconciler) withEnding(u desiredUnit, s unit.State, run registry.Run) r
 }
 
 // noteWork records that a service has worked.
-func (r *reconciler) noteWork(u desiredUnit, rec unitReport, v registry.Verdict) {
-	if !hasEndings(u) || v.Kind != registry.Working || r.jobs.hasWorked(u) {
+func (r *reconciler) noteWork(u desiredUnit, rec unitReport, v record.Verdict) {
+	if !hasEndings(u) || v.Kind != record.Working || r.jobs.hasWorked(u) {
 		return
 	}
 	proof := provenAfter
-	if rec.health == registry.Healthy {
+	if rec.health == record.Healthy {
 		proof = trial.Grace(u.Unit)
 	}
 	if r.isPast(rec.state.Since.Add(proof)) {
-		r.jobs.job(u).run = r.jobs.newRun(u, registry.JobWorked, rec.state.Since)
+		r.jobs.job(u).run = r.jobs.newRun(u, record.JobWorked, rec.state.Since)
 		r.isPast(time.Now().Add(time.Millisecond))
 	}
 }
 
 // hasWorked reports whether healing may repeat a unit that has failed.
 func (js *jobs) hasWorked(u desiredUnit) bool {
-	return !hasEndings(u) || js.job(u).run.Result == registry.JobWorked
+	return !hasEndings(u) || js.job(u).run.Result == record.JobWorked
 }

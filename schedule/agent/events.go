@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -42,10 +42,10 @@ func (r *reconciler) recordFailures(u desiredUnit, rec unitReport) {
 	hasRestarted := s.isSeen && state.Restarts > s.restarts && u.Profile.RestartDelay < 10*time.Second
 	s.isSeen, s.restarts = true, state.Restarts
 	trigger := ""
-	if u.DesiredState != registry.Launched && (state.Active == "failed" || s.failures > 0) {
+	if u.DesiredState != record.Launched && (state.Active == "failed" || s.failures > 0) {
 		trigger = cmp.Or(r.triggersOf(u)...)
 	}
-	if u.DesiredState != registry.Launched && trigger == "" || u.paused || r.powerOff.begun.Load() {
+	if u.DesiredState != record.Launched && trigger == "" || u.paused || r.powerOff.begun.Load() {
 		s.failures, s.isDown = 0, false
 		return
 	}
@@ -53,21 +53,21 @@ func (r *reconciler) recordFailures(u desiredUnit, rec unitReport) {
 	if v.OK {
 		s.goodRun = state.Since
 	}
-	isWarmingUp := v.Kind == registry.Unhealthy && !s.goodRun.Equal(state.Since) && !r.isPast(state.Since.Add(u.StartLimit()))
+	isWarmingUp := v.Kind == record.Unhealthy && !s.goodRun.Equal(state.Since) && !r.isPast(state.Since.Add(u.StartLimit()))
 	wasDown := s.isDown
-	s.isDown = !v.OK && v.Kind != registry.Starting && !isWarmingUp
+	s.isDown = !v.OK && v.Kind != record.Starting && !isWarmingUp
 	// The restart after a failure that was counted is no further failure, except in a crash loop.
 	if s.isDown && !wasDown || hasRestarted && (s.isDown || !wasDown) {
 		r.recordFailure(u.Name, s, v, state)
 	}
 	if rec.run.Heals > 0 && s.failures > 0 && !s.isHealed {
 		s.isHealed = true
-		r.record(registry.Event{Kind: registry.EventRestart, Unit: u.Name, Text: fmt.Sprintf("%s is restarted on %s to heal it", u.Name, r.machine.Name())})
+		r.record(record.Event{Kind: record.EventRestart, Unit: u.Name, Text: fmt.Sprintf("%s is restarted on %s to heal it", u.Name, r.machine.Name())})
 	}
-	if s.failures > 0 && trigger != "" && !s.isDown && (!v.OK || v.Cause == registry.CauseJob) {
+	if s.failures > 0 && trigger != "" && !s.isDown && (!v.OK || v.Cause == record.CauseJob) {
 		return // the next run of a job neither ends nor interrupts its recovery
 	}
-	if s.failures == 0 || !v.OK || v.Cause == registry.CauseJob {
+	if s.failures == 0 || !v.OK || v.Cause == record.CauseJob {
 		s.working = time.Time{}
 		return
 	}
@@ -76,12 +76,12 @@ func (r *reconciler) recordFailures(u desiredUnit, rec unitReport) {
 		if s.failures > 1 {
 			text += fmt.Sprintf(", after %d failures", s.failures)
 		}
-		r.record(registry.Event{Time: s.working, Kind: registry.EventRecovery, Unit: u.Name, Text: text})
+		r.record(record.Event{Time: s.working, Kind: record.EventRecovery, Unit: u.Name, Text: text})
 		s.failures, s.isHealed, s.ended = 0, false, s.ended+1
 	}
 }
 
-func (r *reconciler) recordFailure(name string, s *failureSeries, v registry.Verdict, state unit.State) {
+func (r *reconciler) recordFailure(name string, s *failureSeries, v record.Verdict, state unit.State) {
 	if time.Since(s.recorded) > 24*time.Hour {
 		s.ended = 0
 	}
@@ -90,11 +90,11 @@ func (r *reconciler) recordFailure(name string, s *failureSeries, v registry.Ver
 		return
 	}
 	s.recorded = time.Now()
-	e := registry.Event{Kind: registry.EventFailure, Unit: name, Problem: true}
+	e := record.Event{Kind: record.EventFailure, Unit: name, Problem: true}
 	if !s.isDown {
-		v = registry.Verdict{Reason: "has ended and was restarted"}
+		v = record.Verdict{Reason: "has ended and was restarted"}
 	}
-	if e.Text = name + " " + v.On(r.machine.Name()); v.Cause == registry.CauseExit && !state.Since.IsZero() {
+	if e.Text = name + " " + v.On(r.machine.Name()); v.Cause == record.CauseExit && !state.Since.IsZero() {
 		e.ID = fmt.Sprint("failure ", name, " ", r.machine.ID, " ", state.Since.UnixMicro()) // the next agent finds the same failure
 	}
 	if state.Result == "exit-code" && state.ExitCode != 0 {
@@ -110,14 +110,14 @@ func (r *reconciler) recordFailure(name string, s *failureSeries, v registry.Ver
 func (r *reconciler) triggersOf(u desiredUnit) (names []string) {
 	starts := func(l unit.Link) bool { return l.Key == "Unit" && slices.Contains(u.Profile.Names, l.Name) }
 	for name, other := range r.desired {
-		if other.DesiredState == registry.Launched && slices.ContainsFunc(other.Profile.Needs, starts) {
+		if other.DesiredState == record.Launched && slices.ContainsFunc(other.Profile.Needs, starts) {
 			names = append(names, name)
 		}
 	}
 	return names
 }
 
-func (r *reconciler) record(e registry.Event) {
+func (r *reconciler) record(e record.Event) {
 	e.Machine, e.MachineName = r.machine.ID, r.machine.Name()
 	r.events.Add(e)
 }

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -36,7 +36,7 @@ func (e *env) wantEvents(want ...string) {
 
 func TestACrashLoopHasAnEventAnHour(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		for range 900 {
 			time.Sleep(5 * time.Second)
 			e.change(func(s *unit.State) { s.Restarts++ })
@@ -53,10 +53,10 @@ func TestACrashLoopHasAnEventAnHour(t *testing.T) {
 
 func TestAFailureIsRecordedOnceAndAStopIsNone(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("a.service", registry.Launched)
-		e.scheduled("b.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
+		e.scheduled("b.service", record.Launched)
 		time.Sleep(time.Second)
-		e.ok(e.reg.SetDesiredState(e.Context(), "b.service", registry.Loaded))
+		e.ok(e.reg.SetDesiredState(e.Context(), "b.service", record.Loaded))
 		e.change(func(s *unit.State) { s.Active, s.Result, s.ExitCode = "failed", "exit-code", 2 })
 		time.Sleep(time.Second)
 		e.stop()
@@ -69,8 +69,8 @@ func TestAFailureIsRecordedOnceAndAStopIsNone(t *testing.T) {
 
 func TestAFrequentJobRecovers(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.create("a.service", registry.Loaded, "[Service]\nType=oneshot\nExecStart=/bin/true\n")
-		e.create("a.timer", registry.Launched, "[Timer]\nOnCalendar=*:*:0/15\n")
+		e.create("a.service", record.Loaded, "[Service]\nType=oneshot\nExecStart=/bin/true\n")
+		e.create("a.timer", record.Launched, "[Timer]\nOnCalendar=*:*:0/15\n")
 		e.ok(errors.Join(e.reg.Schedule(e.Context(), "a.service", "m1"), e.reg.Schedule(e.Context(), "a.timer", "m1")))
 		time.Sleep(time.Second)
 		e.change(func(s *unit.State) { s.Active, s.Result, s.ExitCode = "failed", "exit-code", 2 })

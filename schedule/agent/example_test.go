@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -24,7 +25,7 @@ func Example() {
 	a, err := agent.New(agent.Config{
 		Registry: reg,
 		Runner:   runner,
-		Machine:  registry.Machine{ID: "m1"},
+		Machine:  record.Machine{ID: "m1"},
 		TTL:      2 * time.Second,
 	})
 	if err != nil {
@@ -45,7 +46,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched); err != nil {
+	if err := reg.CreateUnit(ctx, "hello.service", file, record.Launched); err != nil {
 		log.Fatal(err)
 	}
 	if err := reg.Schedule(ctx, "hello.service", "m1"); err != nil {
@@ -53,7 +54,7 @@ func Example() {
 	}
 	for range cache.Changed() {
 		cache.TakeChanges()
-		if u, ok := cache.Unit("hello.service"); ok && u.ActualState == registry.Launched {
+		if u, ok := cache.Unit("hello.service"); ok && u.ActualState == record.Launched {
 			fmt.Println(u.Name, "is", u.ActualState, "on", u.Machine)
 			break
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,14 +28,14 @@ type previousFiles struct {
 
 // loadedFile is a unit as it was when its loaded file was last the desired one.
 type loadedFile struct {
-	registry.Unit
+	record.Unit
 	successor string // the hash of the file in the registry; "" unless the unit keeps this file
 	wasInUse  bool   // a run has used the file since it is outdated
 	isSettled bool   // an iteration has seen the unit idle since the file is outdated
 }
 
 // recall learns the files that an earlier agent has loaded, from the state file or else from its published states.
-func (p *previousFiles) recall(ctx context.Context, reg *registry.Registry, units []registry.Unit, saved registry.Assignment, published map[string]registry.UnitState) {
+func (p *previousFiles) recall(ctx context.Context, reg *registry.Registry, units []record.Unit, saved registry.Assignment, published map[string]record.UnitState) {
 	for _, u := range units {
 		hash := published[u.Name].State.Hash
 		if e, ok := saved[u.Name]; ok {
@@ -49,14 +50,14 @@ func (p *previousFiles) recall(ctx context.Context, reg *registry.Registry, unit
 
 // mayStay reports whether a file may stay loaded in place of that of a unit. A rollout waits for jobs before it
 // swaps the file, and so does a move before it stops a unit.
-func (f *loadedFile) mayStay(u registry.Unit, machine string) bool {
+func (f *loadedFile) mayStay(u record.Unit, machine string) bool {
 	isSameUnit := u.Created == f.Created && u.Global() == f.Global()
-	isStaying := u.DesiredState != registry.Inactive && !u.PausedOn(machine)
+	isStaying := u.DesiredState != record.Inactive && !u.PausedOn(machine)
 	return isSameUnit && isStaying && u.Hash != f.Hash && u.Rollout == nil
 }
 
 // substitute returns the units with the files that they keep.
-func (p *previousFiles) substitute(units []registry.Unit, machine string) []registry.Unit {
+func (p *previousFiles) substitute(units []record.Unit, machine string) []record.Unit {
 	p.changed = false
 	units = slices.Clone(units)
 	for i, u := range units {
@@ -89,7 +90,7 @@ func (p *previousFiles) successor(name string) string {
 	return ""
 }
 
-func (p *previousFiles) units() (all []registry.Unit) {
+func (p *previousFiles) units() (all []record.Unit) {
 	for _, f := range p.loaded {
 		all = append(all, f.Unit)
 	}
@@ -97,14 +98,14 @@ func (p *previousFiles) units() (all []registry.Unit) {
 }
 
 // isInUse reports whether a loaded file belongs to a running job, or to a unit that such a job requires.
-func isInUse(u registry.Unit, all []registry.Unit, actual map[string]unit.State) bool {
-	return slices.ContainsFunc(all, func(job registry.Unit) bool {
+func isInUse(u record.Unit, all []record.Unit, actual map[string]unit.State) bool {
+	return slices.ContainsFunc(all, func(job record.Unit) bool {
 		s := actual[job.Name]
 		hasRun := s.Active == "activating" || s.Active == "deactivating"
 		if s.IsActive() {
 			hasRun = !job.Profile.Oneshot
 		}
-		mayBeJob := job.Profile.Job || job.DesiredState == registry.Loaded
+		mayBeJob := job.Profile.Job || job.DesiredState == record.Loaded
 		if !hasRun || !mayBeJob || !depends.IsJob(job, all) {
 			return false
 		}

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -26,12 +26,12 @@ func (r *reconciler) createFolders(ctx context.Context, u desiredUnit) error {
 //   - A record of this machine must be about the path, so that a reader creates only what a writer would.
 //   - The records of the path and of its parts must still wait for their epochs.
 //   - A folder above it that has a record must be the recorded one.
-func (m *marks) isNewFolder(ctx context.Context, path string, groups registry.VolumeGroups) (bool, error) {
+func (m *marks) isNewFolder(ctx context.Context, path string, groups record.VolumeGroups) (bool, error) {
 	records, err := m.records(ctx)
 	if err != nil {
 		return false, err
 	}
-	records = slices.DeleteFunc(records, func(c registry.Volume) bool { return c.Forgotten || !unit.Volume{Name: path}.Overlaps(c.Name) })
+	records = slices.DeleteFunc(records, func(c record.Volume) bool { return c.Forgotten || !unit.Volume{Name: path}.Overlaps(c.Name) })
 	for _, c := range records {
 		recorded := c.Epoch
 		g := groups.Of(c.Name, m.machine)

@@ -6,13 +6,13 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // guard passes the result of a look at a loaded unit to the Runner, for the starts that systemd makes by itself.
 // Below level.SafeDefaults the unit gets no guard: after a downgrade, no agent would keep it current.
-func (m *marks) guard(ctx context.Context, u registry.Unit, l *dataLook) error {
+func (m *marks) guard(ctx context.Context, u record.Unit, l *dataLook) error {
 	runner, ok := m.marker.(unit.VolumeGuard)
 	if !ok || l.fault.Unreadable {
 		return nil

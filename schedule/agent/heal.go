@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/readiness"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const (
@@ -42,10 +42,10 @@ func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
 // It returns Run.Heals. Rollouts and moves judge their units themselves.
 func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) int {
 	h, now := r.history(u.Name), time.Now()
-	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != registry.MovePending && u.Move.Phase != registry.MovePreparing ||
-		u.RollingOut() && u.Rollout.State != registry.RolloutPending
+	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != record.MovePending && u.Move.Phase != record.MovePreparing ||
+		u.RollingOut() && u.Rollout.State != record.RolloutPending
 	isHeld := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
-	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || isHeld {
+	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != record.Launched || isHeld {
 		h.illness = illness{}
 		return 0
 	}
@@ -54,16 +54,16 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 	if v.OK && h.well.IsZero() {
 		h.well = now
 	}
-	if rec.health == registry.Healthy {
+	if rec.health == record.Healthy {
 		h.healthyRun, h.warmUp = rec.state.Since, cmp.Or(h.warmUp, min(max(now.Sub(rec.state.Since), 1), u.StartLimit()))
 	}
 	if v.OK && !h.since.IsZero() && r.isPast(h.well.Add(h.cure)) {
 		h.illness = illness{}
 	}
 	// Without a HealthTimeout, a start may take as long as systemd allows.
-	mayTakeLong := v.Cause == registry.CauseHung && u.Options.HealthTimeout == 0
-	mustStayDown := v.Cause == registry.CauseExit && !r.jobs.hasWorked(u)
-	isWell := v.Kind != registry.Failing && v.Kind != registry.Unhealthy
+	mayTakeLong := v.Cause == record.CauseHung && u.Options.HealthTimeout == 0
+	mustStayDown := v.Cause == record.CauseExit && !r.jobs.hasWorked(u)
+	isWell := v.Kind != record.Failing && v.Kind != record.Unhealthy
 	if isWell || mayTakeLong || mustStayDown || r.delayed[u.Name].IsSet() || h.recycle {
 		h.failing = time.Time{}
 		return h.heals
@@ -73,7 +73,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 		if ran := now.Sub(h.well); ran < shortRun {
 			h.cure = 2 * ran
 		} else if ran > 2*maxHeal && !h.well.IsZero() {
-			h.outlived = u.LastMove(registry.MoveHeal).Batch
+			h.outlived = u.LastMove(record.MoveHeal).Batch
 		}
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
@@ -84,40 +84,40 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 }
 
 // judge returns the verdict on a record as if the agent had not healed the unit.
-func (r *reconciler) judge(u desiredUnit, rec unitReport, trigger string) registry.Verdict {
+func (r *reconciler) judge(u desiredUnit, rec unitReport, trigger string) record.Verdict {
 	rec.run.Heals = 0
-	return registry.Judge(u.original(), r.publisher.unitState(u.Name, rec), trigger)
+	return record.Judge(u.original(), r.publisher.unitState(u.Name, rec), trigger)
 }
 
 // failsWithTheProxy reports whether a unit is unhealthy because its check asks whether this machine can serve.
 // Such a unit leads clients here, and a restart cannot help it.
-func (r *reconciler) failsWithTheProxy(u desiredUnit, v registry.Verdict) bool {
+func (r *reconciler) failsWithTheProxy(u desiredUnit, v record.Verdict) bool {
 	asksProxy := strings.HasSuffix(u.Options.HealthCheck, readiness.Path)
-	return asksProxy && v.Kind == registry.Unhealthy && r.machine.Conditions[registry.CannotServe] != ""
+	return asksProxy && v.Kind == record.Unhealthy && r.machine.Conditions[record.CannotServe] != ""
 }
 
 // treat takes the next step for a unit that does not work, if it is due.
-func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v registry.Verdict) {
+func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v record.Verdict) {
 	h := r.history(u.Name)
 	var delay time.Duration // stays 0 if systemd or the reconciler retries the unit anyway
 	switch {
-	case v.Cause == registry.CauseExit || v.Cause == registry.CauseHung:
+	case v.Cause == record.CauseExit || v.Cause == record.CauseHung:
 		delay = minHeal
-	case v.Kind == registry.Unhealthy && rec.isBusy: // a restart would drop all requests in its queue
+	case v.Kind == record.Unhealthy && rec.isBusy: // a restart would drop all requests in its queue
 		delay = lateAnswerLimit
-	case v.Kind == registry.Unhealthy && h.healthyRun.Equal(v.Since):
+	case v.Kind == record.Unhealthy && h.healthyRun.Equal(v.Since):
 		delay = minUnhealthy
-	case v.Kind == registry.Unhealthy:
+	case v.Kind == record.Unhealthy:
 		delay = u.StartLimit()
 	}
 	isDue := r.isPast(h.failing.Add(doubled(delay, h.heals, maxHeal)))
 	isHopeless := delay == 0 || h.heals > 0
-	if isHopeless && v.Kind == registry.Unhealthy && !isDue { // it may be warming up, as it did the first time
+	if isHopeless && v.Kind == record.Unhealthy && !isDue { // it may be warming up, as it did the first time
 		isHopeless = h.warmUp > 0 && r.isPast(h.failing.Add(cmp.Or(u.Options.HealthTimeout, max(moveAfter, 3*h.warmUp))))
 	}
-	last := u.LastMove(registry.MoveHeal)
+	last := u.LastMove(record.MoveHeal)
 	if last.Hash != u.stored.String() || last.Batch == h.outlived {
-		last = registry.Move{}
+		last = record.Move{}
 	}
 	patience := doubled(moveAfter, 2*last.Rounds, maxMoveAfter)
 	isMachineAtFault := r.machine.Conditions.BreaksUnits() || r.failsWithTheProxy(u, v)
@@ -127,7 +127,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v
 	if isHopeless && !r.alone && !u.Global() && u.Move == nil && r.isPast(h.since.Add(patience)) {
 		h.since = time.Now()
 		r.isPast(h.since.Add(moveAfter))
-		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds, Hash: u.stored.String()}
+		m := record.Move{Units: []string{u.Name}, Cause: record.MoveHeal, From: r.machine.ID, Rounds: last.Rounds, Hash: u.stored.String()}
 		m.Tried = slices.Compact(append(slices.Clip(last.Tried), m.From))
 		r.chores.running.Go(func() {
 			r.log.Warn("unit keeps failing, asking for another machine", "unit", u.Name, "reason", v, "err", r.registry.AddMove(ctx, m))
@@ -135,7 +135,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v
 	}
 	if isDue && delay > 0 {
 		h.heals, h.failing = h.heals+1, time.Time{}
-		if v.Cause == registry.CauseExit {
+		if v.Cause == record.CauseExit {
 			h.again = "it " + v.String()
 		} else {
 			h.recycle = !r.prepare(ctx, load, u, rec.state).holds() // without the store, it might not load again

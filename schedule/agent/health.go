@@ -23,7 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -66,13 +66,13 @@ type healthChecks struct {
 	changed chan struct{} // gets an element when a result has changed
 	running sync.WaitGroup
 	checks  map[string]*healthCheck // by unit; owned by the reconciler
-	machine atomic.Pointer[registry.Machine]
+	machine atomic.Pointer[record.Machine]
 	alone   bool // the machine has no store, and so no facts
 	// slice is Config.CheckSlice.
 	slice func() string
 	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
 	// until the first check, so that a restart of the agent takes no unit out of service.
-	earlier map[string]registry.UnitState
+	earlier map[string]record.UnitState
 }
 
 // healthCheck checks one process of a unit. After a restart the unit gets a new
@@ -93,7 +93,7 @@ type healthCheck struct {
 }
 
 // isFor reports whether the check still fits the state of its unit.
-func (c *healthCheck) isFor(u registry.Unit, s unit.State) bool {
+func (c *healthCheck) isFor(u record.Unit, s unit.State) bool {
 	if c.private != s.Private && slices.ContainsFunc(u.Routes(), func(r unit.Route) bool { return r.Private }) {
 		return false
 	}
@@ -109,7 +109,7 @@ type checkResult struct {
 
 // result returns the result of the last health check of a unit. It starts the
 // checks when the unit becomes active, and ends them when it is not active.
-func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
+func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 	u = h.asServed(u, s)
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u, s.Private)
@@ -134,7 +134,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
 		c = &healthCheck{hash: s.Hash, since: s.Since, private: s.Private, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
-			isFailing := e.Health != "" && e.Health != registry.Healthy
+			isFailing := e.Health != "" && e.Health != record.Healthy
 			c.isBusy = isFailing && e.Run.Serving != ""
 		}
 		delete(h.earlier, s.Name)
@@ -149,7 +149,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
 // the first success. The Runner's check passes before a container has had time to crash, so it is soon repeated.
-func (h *healthChecks) checkOf(u registry.Unit, private netip.Addr) (func(context.Context) error, time.Duration) {
+func (h *healthChecks) checkOf(u record.Unit, private netip.Addr) (func(context.Context) error, time.Duration) {
 	if u.Options.HealthCheck != "" {
 		u.Options.HealthCheck = atPrivateAddress(u, private)
 		if h.slice != nil && !isURL(u.Options.HealthCheck) {
@@ -165,7 +165,7 @@ func (h *healthChecks) checkOf(u registry.Unit, private netip.Addr) (func(contex
 
 // atPrivateAddress returns HealthCheck=. A URL such as http://127.0.0.1:80/ means the container if that port is
 // the target of a route, and is not published.
-func atPrivateAddress(u registry.Unit, private netip.Addr) string {
+func atPrivateAddress(u record.Unit, private netip.Addr) string {
 	check, err := url.Parse(u.Options.HealthCheck)
 	if err != nil || !slices.Contains([]string{"localhost", "127.0.0.1"}, check.Hostname()) {
 		return u.Options.HealthCheck
@@ -186,7 +186,7 @@ func atPrivateAddress(u registry.Unit, private netip.Addr) string {
 //
 // A Compose file often publishes a port that its program does not use. So one open port is enough for the Expose= of
 // such a service.
-func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check func(context.Context) error) func(context.Context) error {
+func (h *healthChecks) checkServed(u record.Unit, private netip.Addr, check func(context.Context) error) func(context.Context) error {
 	var passed time.Time
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
@@ -262,7 +262,7 @@ func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPo
 	m := *h.machine.Load()
 	switch {
 	case !r.Private:
-	case m.Facts[registry.OverlayFact] == "" && !h.alone:
+	case m.Facts[record.OverlayFact] == "" && !h.alone:
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the machine has no tunnel of the overlay network", r.Target)
 	case !private.IsValid():
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the container has no private address: it needs a bridge network that is not internal, and dns.enabled", r.Target)
@@ -270,7 +270,7 @@ func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPo
 		return netip.AddrPortFrom(private, r.Target), nil
 	}
 	own := netip.AddrPortFrom(cmp.Or(m.ServiceAddr(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
-	return traffic.Of(m).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr), nil
+	return traffic.Of(m).Reach(record.Backend{Machine: m.ID, Addr: own}, r.Addr), nil
 }
 
 // endOthers ends the checks of all units that are not loaded.
@@ -288,7 +288,7 @@ func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause, maxPause time.Duration, changed chan<- struct{}) {
 	hasPassed := false
 	for delay, begin := minCheckDelay, time.Now(); ; {
-		result, next, err := registry.Healthy, pause, check(ctx)
+		result, next, err := record.Healthy, pause, check(ctx)
 		cheap, isCheap := errors.AsType[cheapFailure](err)
 		isEager := !hasPassed && time.Since(begin) < eagerTime
 		switch {
@@ -316,8 +316,8 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 func (c *healthCheck) set(result string, isSilent bool, changed chan<- struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	checked := c.checked || !c.isPatient || result == registry.Healthy
-	hasWorked := c.isBusy || c.result == registry.Healthy
+	checked := c.checked || !c.isPatient || result == record.Healthy
+	hasWorked := c.isBusy || c.result == record.Healthy
 	c.isBusy = isSilent && hasWorked
 	if c.result != result || c.checked != checked {
 		c.result = result
@@ -328,7 +328,7 @@ func (c *healthCheck) set(result string, isSilent bool, changed chan<- struct{})
 
 // checkHealth runs the health check of a unit once. The error is the reason why the
 // unit is not healthy.
-func checkHealth(ctx context.Context, u registry.Unit, timeout time.Duration) error {
+func checkHealth(ctx context.Context, u record.Unit, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	check := requestURL
@@ -363,7 +363,7 @@ var checkClient = &http.Client{
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 }
 
-func requestURL(ctx context.Context, u registry.Unit) error {
+func requestURL(ctx context.Context, u record.Unit) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.Options.HealthCheck, nil)
 	if err != nil {
 		return err
@@ -384,7 +384,7 @@ func requestURL(ctx context.Context, u registry.Unit) error {
 
 // runCommand runs the command in a process group of its own, so that it can also
 // kill the children of the shell.
-func runCommand(ctx context.Context, u registry.Unit) error {
+func runCommand(ctx context.Context, u record.Unit) error {
 	cmd := command.New(ctx, "/bin/sh", "-c", u.Options.HealthCheck)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	for i, port := range u.Ports {

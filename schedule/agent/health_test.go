@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/porttest"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -36,7 +36,7 @@ func TestHealthChecksSucceedOrSayWhyNot(t *testing.T) {
 		{"echo one; echo two >&2; false", "health check failed: exit status 1: two"},
 		{"yes | head -c 1000000; echo; echo end; false", "health check failed: exit status 1: end"},
 	} {
-		u := registry.Unit{Name: "a.service", Ports: []uint16{8000, 8001}, Options: unit.Options{HealthCheck: c.check}}
+		u := record.Unit{Name: "a.service", Ports: []uint16{8000, 8001}, Options: unit.Options{HealthCheck: c.check}}
 		got := ""
 		if err := checkHealth(t.Context(), u, checkTimeout); err != nil {
 			got = err.Error()
@@ -51,7 +51,7 @@ func TestAHealthCheckThatHangsTimesOut(t *testing.T) {
 	if checkTimeout != 5*time.Second {
 		t.Errorf("got the timeout %v, want the 5s that units rely on", checkTimeout)
 	}
-	u := registry.Unit{Options: unit.Options{HealthCheck: "sleep 1000 & sleep 1000"}}
+	u := record.Unit{Options: unit.Options{HealthCheck: "sleep 1000 & sleep 1000"}}
 	const want = "health check timed out after 300ms"
 	if err := checkHealth(t.Context(), u, 300*time.Millisecond); err == nil || err.Error() != want {
 		t.Errorf("got %v, want %q", err, want)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -72,12 +72,12 @@ func (e *env) launchOnHost(text string) (*host, *stateWrites) {
 	writes := &stateWrites{Store: e.store.Store}
 	e.store = &unreliableStore{Store: writes}
 	e.startAgentWith(h)
-	e.create("a.container", registry.Launched, text)
+	e.create("a.container", record.Launched, text)
 	e.ok(e.reg.Schedule(e.Context(), "a.container", "m1"))
 	return h, writes
 }
 
-func (e *env) wantHold(want registry.FindingCode) registry.UnitState {
+func (e *env) wantHold(want record.FindingCode) record.UnitState {
 	e.Helper()
 	time.Sleep(2 * ttl)
 	states, err := e.reg.States(e.Context(), "a.container")
@@ -92,7 +92,7 @@ func (e *env) wantHold(want registry.FindingCode) registry.UnitState {
 }
 
 func TestARefusedUnitHasTheCodeOfItsCheck(t *testing.T) {
-	for lines, want := range map[string]registry.FindingCode{
+	for lines, want := range map[string]record.FindingCode{
 		"Image=missing":                                "unit-no-image",
 		"Volume=/srv/a:/a:ro":                          "unit-no-path",
 		"[X-Fleet]\nSecrets=key":                       "unit-no-secret",
@@ -119,7 +119,7 @@ func TestAHoldEndsWithItsFault(t *testing.T) {
 }
 
 func TestAFaultOfDataHasItsCode(t *testing.T) {
-	for mark, want := range map[volumeMark]registry.FindingCode{
+	for mark, want := range map[volumeMark]record.FindingCode{
 		{err: fs.ErrNotExist}:            "data-missing",
 		{text: ""}:                       "data-missing",
 		{text: "1999-01-01T00:00:00Z/X"}: "data-replaced",

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -31,7 +32,7 @@ type jobs struct {
 // until the registry has the last result.
 type job struct {
 	desiredUnit
-	run, recorded registry.JobRun
+	run, recorded record.JobRun
 	wasStarted    bool      // the agent has started the open run, not a timer
 	wasRunning    bool      // this agent has seen the open run
 	claiming      bool      // the response to a claim may have been lost
@@ -56,16 +57,16 @@ func (js *jobs) job(u desiredUnit) *job {
 
 func jobKey(u desiredUnit) string { return fmt.Sprint(u.Created, "-", u.stored) }
 
-func (js *jobs) newRun(u desiredUnit, result string, started time.Time) registry.JobRun {
-	return registry.JobRun{Machine: js.machine, Hash: u.stored.String(), Result: result, Started: started.UTC()}
+func (js *jobs) newRun(u desiredUnit, result string, started time.Time) record.JobRun {
+	return record.JobRun{Machine: js.machine, Hash: u.stored.String(), Result: result, Started: started.UTC()}
 }
 
 // exitTerminated is the exit code after SIGTERM. It passes for a success in a container that an earlier release has loaded.
 const exitTerminated = 143
 
 func (j *job) finish(result string, s unit.State) {
-	if result == registry.JobSucceeded && s.ExitCode == exitTerminated && j.File.Value("Service", "SuccessExitStatus") == "" {
-		result = registry.JobInterrupted
+	if result == record.JobSucceeded && s.ExitCode == exitTerminated && j.File.Value("Service", "SuccessExitStatus") == "" {
+		result = record.JobInterrupted
 	}
 	j.run.Successor = j.successor
 	j.run.Result, j.run.ExitCode, j.run.Finished = result, s.ExitCode, latest(j.run.Started, s.Since, s.LastRun, s.LastStart).UTC()
@@ -112,7 +113,7 @@ func (js *jobs) update(ctx context.Context, desired map[string]desiredUnit, actu
 			js.observeJob(j, s)
 		default:
 			if info, err := os.Stat(js.stampFile(j.desiredUnit)); err == nil && info.ModTime().After(j.run.Started) {
-				j.run = js.newRun(j.desiredUnit, registry.TimerStamped, info.ModTime())
+				j.run = js.newRun(j.desiredUnit, record.TimerStamped, info.ModTime())
 			}
 		}
 		if u, run := j.desiredUnit, j.run; run != j.recorded {
@@ -143,14 +144,14 @@ func (js *jobs) hasUnrecordedRun(name string) bool {
 }
 
 // storeRun skips an outdated run, as a machine has after a partition.
-func storeRun(ctx context.Context, reg *registry.Registry, u desiredUnit, run registry.JobRun) error {
+func storeRun(ctx context.Context, reg *registry.Registry, u desiredUnit, run record.JobRun) error {
 	now, err := reg.Unit(ctx, u.Name)
 	if err != nil {
 		return err
 	}
 	isOutdated := now.Machine != run.Machine && now.LastRun().Started.After(run.Started)
 	if claim := now.RunOf(u.stored); u.Options.Once {
-		isOutdated = claim.Machine != run.Machine || claim.Result == registry.JobSucceeded
+		isOutdated = claim.Machine != run.Machine || claim.Result == record.JobSucceeded
 	}
 	if isOutdated || now.Created != u.Created {
 		return nil
@@ -171,18 +172,18 @@ func (js *jobs) observeJob(j *job, s unit.State) {
 		began = j.run.Started
 		s.Since = time.Now()
 	}
-	hasRun := !began.IsZero() && s.Result != string(registry.CauseDependency)
+	hasRun := !began.IsZero() && s.Result != string(record.CauseDependency)
 	switch {
 	case s.Active == "activating":
 		j.wasRunning = true
 		if j.wasStarted = j.wasStarted || s.Started; !isOwn || !j.run.IsOpen() || s.Since.After(j.run.Started) {
-			j.run = js.newRun(j.desiredUnit, registry.JobRunning, s.Since)
+			j.run = js.newRun(j.desiredUnit, record.JobRunning, s.Since)
 		}
 		return
 	case !s.IsDown():
 		return
 	case j.run.IsOpen() && (!hasRun || j.wasStarted && !s.Started):
-		j.finish(registry.JobInterrupted, s)
+		j.finish(record.JobInterrupted, s)
 	case j.run.IsOpen() && isOwn:
 		j.finish(s.Result, s)
 	case hasRun && (!isOwn || began.After(j.run.Finished)):
@@ -240,7 +241,7 @@ func (js *jobs) facts(u desiredUnit) (f jobFacts) {
 	}
 	f.isUnsupported = js.gatesDir == ""
 	if j := js.byKey[jobKey(u)]; j != nil && j.run != j.recorded {
-		hasSucceeded := u.RunOf(u.stored).Result == registry.JobSucceeded || js.gate(u).has(doneFile)
+		hasSucceeded := u.RunOf(u.stored).Result == record.JobSucceeded || js.gate(u).has(doneFile)
 		f.isUnrecorded = !hasSucceeded
 	}
 	return f

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -35,7 +36,7 @@ const (
 type leases struct {
 	registry *registry.Registry
 	fencer   unit.Fencer // may be nil
-	machine  registry.Machine
+	machine  record.Machine
 	log      *slog.Logger
 	wake     chan struct{} // capacity 1; has an element if a wish has changed
 	changed  chan struct{} // capacity 1; has an element if a lease was won or lost

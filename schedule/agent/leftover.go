@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -92,7 +93,7 @@ func (round *leftoverRound) hasLeft(ctx context.Context, reg *registry.Registry,
 	case errors.Is(err, registry.ErrUnitNotFound):
 		return true
 	case err != nil:
-	case wasHere && created != now.Created, now.DesiredState == registry.Inactive, now.Global():
+	case wasHere && created != now.Created, now.DesiredState == record.Inactive, now.Global():
 		return true
 	case now.Machine != "" && now.Machine != machine && now.Move == nil: // a move may go back
 		return true

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -38,15 +39,15 @@ type dataLook struct {
 	epochs     map[string]string // by volume; immutable
 	isComplete bool              // epochs has all that the records will ever have
 	isCalm     bool              // no look is needed soon
-	fault      registry.DataFault
-	unattached registry.DataFault // result of attach
-	isDoubtful bool               // the start of the unit may end the fault
-	mayGuard   bool               // see guard
+	fault      record.DataFault
+	unattached record.DataFault // result of attach
+	isDoubtful bool             // the start of the unit may end the fault
+	mayGuard   bool             // see guard
 }
 
 // look reads the store only if the last look was incomplete, or a volume differs from it. After an error, the
 // result is for the epochs of the last look.
-func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last dataLook) (dataLook, error) {
+func (m *marks) look(ctx context.Context, u record.Unit, s unit.State, last dataLook) (dataLook, error) {
 	l := dataLook{epochs: last.epochs, isComplete: last.isComplete}
 	if m.alone || last.isComplete && s.Name != "" {
 		if m.alone {
@@ -61,11 +62,11 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 	if err == nil && level < epoch.Level {
 		return dataLook{isCalm: true}, nil
 	}
-	var records []registry.Volume
+	var records []record.Volume
 	if err == nil {
 		records, err = m.records(ctx)
 	}
-	var groups registry.VolumeGroups
+	var groups record.VolumeGroups
 	if err == nil && m.pool != nil {
 		groups, err = m.registry.VolumeGroups(ctx)
 	}
@@ -80,9 +81,9 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 		}
 		return l, err
 	}
-	var open []registry.Volume
+	var open []record.Volume
 	for _, v := range u.Profile.Volumes {
-		i := slices.IndexFunc(records, func(c registry.Volume) bool { return c.Name == v.Name && !c.Forgotten })
+		i := slices.IndexFunc(records, func(c record.Volume) bool { return c.Name == v.Name && !c.Forgotten })
 		if i < 0 {
 			l.isComplete = l.isComplete && v.ReadOnly
 		} else if _, hasPlace := records[i].Place(); hasPlace && !epoch.IsLive(l.epochs[v.Name]) {
@@ -111,7 +112,7 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 }
 
 // attach brings the live data of the pool to the places of a unit that does not run.
-func (m *marks) attach(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) error {
+func (m *marks) attach(ctx context.Context, u record.Unit, s unit.State, l *dataLook) error {
 	for _, v := range u.Profile.Volumes {
 		if live := l.epochs[v.Name]; epoch.IsLive(live) && (s.Name == "" || s.IsDown()) && m.pool != nil {
 			fault, err := m.pool.Attach(ctx, live, v, m.alone)
@@ -124,15 +125,15 @@ func (m *marks) attach(ctx context.Context, u registry.Unit, s unit.State, l *da
 	return nil
 }
 
-func poolFault(v unit.Volume, err error) registry.DataFault {
+func poolFault(v unit.Volume, err error) record.DataFault {
 	if err == nil {
-		return registry.DataFault{}
+		return record.DataFault{}
 	}
-	return registry.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
+	return record.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
 }
 
 // compareAll sets the fault of a look. A certain fault comes before a doubtful one.
-func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) {
+func (m *marks) compareAll(ctx context.Context, u record.Unit, s unit.State, l *dataLook) {
 	if l.fault, l.isDoubtful = l.unattached, false; l.fault.Volume != "" {
 		return
 	}
@@ -151,22 +152,22 @@ func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l
 	}
 }
 
-func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) registry.DataFault {
+func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) record.DataFault {
 	if epoch.IsLive(recorded) && m.pool != nil {
 		return poolFault(v, m.pool.Shows(ctx, recorded, v))
 	}
 	mark, err := m.read(ctx, v)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		if recorded == "" || recorded == epoch.Any {
-			return registry.DataFault{}
+			return record.DataFault{}
 		}
-		return registry.DataFault{Volume: v.Name, Code: code.DataUnreadable, Reason: "cannot be read: " + err.Error(), Unreadable: true}
+		return record.DataFault{Volume: v.Name, Code: code.DataUnreadable, Reason: "cannot be read: " + err.Error(), Unreadable: true}
 	}
 	difference := epoch.Compare(recorded, mark, err == nil)
 	if difference.Code == "" {
-		return registry.DataFault{}
+		return record.DataFault{}
 	}
-	fault := registry.DataFault{Volume: v.Name, Code: registry.FindingCode(difference.Code), Reason: difference.Reason}
+	fault := record.DataFault{Volume: v.Name, Code: record.FindingCode(difference.Code), Reason: difference.Reason}
 	fault.GivenUp = difference.IsGivenUp
 	if difference.MovedTo != "" {
 		fault.MovedTo = m.registry.MachineName(ctx, difference.MovedTo)
@@ -183,9 +184,9 @@ func (m *marks) read(ctx context.Context, v unit.Volume) (string, error) {
 }
 
 // records returns the records of this machine.
-func (m *marks) records(ctx context.Context) ([]registry.Volume, error) {
+func (m *marks) records(ctx context.Context) ([]record.Volume, error) {
 	all, err := m.registry.Volumes(ctx)
-	return slices.DeleteFunc(all, func(c registry.Volume) bool { return c.Machine != m.machine }), err
+	return slices.DeleteFunc(all, func(c record.Volume) bool { return c.Machine != m.machine }), err
 }
 
 // adopt gives a volume its epoch, unless the look of another unit was faster, and returns it.
@@ -193,7 +194,7 @@ func (m *marks) adopt(ctx context.Context, name string) (string, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	records, err := m.records(ctx)
-	i := slices.IndexFunc(records, func(c registry.Volume) bool { return c.Name == name && !c.Forgotten })
+	i := slices.IndexFunc(records, func(c record.Volume) bool { return c.Name == name && !c.Forgotten })
 	switch {
 	case err != nil || i < 0:
 		return "", cmp.Or(err, fs.ErrNotExist)
@@ -223,9 +224,9 @@ func (m *marks) write(ctx context.Context, v unit.Volume, mark string) (string, 
 }
 
 // eachTaken calls a function for each volume that a move takes from its source. It does nothing below epoch.Level.
-func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(registry.Volume, unit.Volume) error) error {
+func (m *marks) eachTaken(ctx context.Context, move record.Move, do func(record.Volume, unit.Volume) error) error {
 	var level int
-	var all []registry.Volume
+	var all []record.Volume
 	if m.marker == nil || procedure.KindOf(move) != procedure.CopyFiles {
 		return nil
 	}
@@ -244,8 +245,8 @@ func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(regis
 }
 
 // checkSource keeps a move from passing other files off as the data.
-func (m *marks) checkSource(ctx context.Context, move registry.Move) error {
-	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+func (m *marks) checkSource(ctx context.Context, move record.Move) error {
+	return m.eachTaken(ctx, move, func(c record.Volume, place unit.Volume) error {
 		groups, err := m.registry.VolumeGroups(ctx)
 		if err != nil {
 			return err
@@ -261,8 +262,8 @@ func (m *marks) checkSource(ctx context.Context, move registry.Move) error {
 }
 
 // markCopies gives new epochs to the volumes that have arrived.
-func (m *marks) markCopies(ctx context.Context, move registry.Move) error {
-	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+func (m *marks) markCopies(ctx context.Context, move record.Move) error {
+	return m.eachTaken(ctx, move, func(c record.Volume, place unit.Volume) error {
 		if c.Forgotten {
 			return nil
 		}
@@ -278,10 +279,10 @@ func (m *marks) markCopies(ctx context.Context, move registry.Move) error {
 }
 
 // markLeft marks the copies that a move has left on this machine. A store from a backup may name them again.
-func (m *marks) markLeft(ctx context.Context, move registry.Move) error {
-	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+func (m *marks) markLeft(ctx context.Context, move record.Move) error {
+	return m.eachTaken(ctx, move, func(c record.Volume, place unit.Volume) error {
 		mark, err := m.read(ctx, place)
-		if err == nil && (c.Forgotten || move.Phase == registry.MoveStarting) && mark != epoch.Unmarked && (mark == c.Epoch || mark == "" && epoch.IsOpen(c.Epoch)) {
+		if err == nil && (c.Forgotten || move.Phase == record.MoveStarting) && mark != epoch.Unmarked && (mark == c.Epoch || mark == "" && epoch.IsOpen(c.Epoch)) {
 			err = m.marker.MarkVolume(ctx, place, epoch.Left(move.To))
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -85,7 +86,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 }
 
 // finishTask is a chore.
-func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
+func (r *reconciler) finishTask(ctx context.Context, m record.Move) error {
 	task := procedure.StepOf(m).Task
 	if task.IsAboutData() && m.Message == "" {
 		m = r.copyVolumes(ctx, m)
@@ -94,7 +95,7 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 			m.Message = err.Error()
 		}
 	}
-	if m.Phase == registry.MovePreparing && m.Message == "" {
+	if m.Phase == record.MovePreparing && m.Message == "" {
 		err := r.prepareUnits(ctx, m)
 		if err != nil && !r.rescuesData(ctx, m) {
 			m.Message = err.Error()
@@ -113,14 +114,14 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 }
 
 // prepareUnits fetches what the units of a move need, up to the first unit that lacks something.
-func (r *reconciler) prepareUnits(ctx context.Context, m registry.Move) error {
+func (r *reconciler) prepareUnits(ctx context.Context, m record.Move) error {
 	for i, name := range m.Units {
-		err := r.fetch(ctx, m.Volumes, func() (registry.Unit, error) {
+		err := r.fetch(ctx, m.Volumes, func() (record.Unit, error) {
 			u, err := r.registry.Unit(ctx, name)
-			if err == nil && u.DesiredState == registry.Inactive { // it will not start
+			if err == nil && u.DesiredState == record.Inactive { // it will not start
 				err = registry.ErrUnitNotFound
 			}
-			if err == nil && i == 0 && m.Cause == registry.MoveRollout && u.RollingOut() {
+			if err == nil && i == 0 && m.Cause == record.MoveRollout && u.RollingOut() {
 				return withFile(ctx, r.registry, u, u.Rollout.New)
 			}
 			return u, err
@@ -134,22 +135,22 @@ func (r *reconciler) prepareUnits(ctx context.Context, m registry.Move) error {
 
 // rescuesData reports whether a user has asked to go on without a machine that is down. The data then comes back even
 // if a unit cannot start: the units are down already, and a rollout that mends them needs the data for its trial.
-func (r *reconciler) rescuesData(ctx context.Context, m registry.Move) bool {
+func (r *reconciler) rescuesData(ctx context.Context, m record.Move) bool {
 	if !m.IsRecovery() || m.Group.Automatic {
 		return false
 	}
-	var machines []registry.Machine
+	var machines []record.Machine
 	err := persist(ctx, func() (err error) {
 		machines, err = r.registry.Machines(ctx)
 		return err
 	})
-	return err == nil && !slices.ContainsFunc(machines, func(up registry.Machine) bool { return up.ID == m.From })
+	return err == nil && !slices.ContainsFunc(machines, func(up record.Machine) bool { return up.ID == m.From })
 }
 
 // isSteady returns Run.Steady.
 func (r *reconciler) isSteady(u desiredUnit, rec unitReport) bool {
 	h := r.history(u.Name)
-	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.run.Unchecked || rec.health != "" && rec.health != registry.Healthy {
+	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.run.Unchecked || rec.health != "" && rec.health != record.Healthy {
 		h.steadyAt = time.Time{}
 		return false
 	}
@@ -161,13 +162,13 @@ func (r *reconciler) isSteady(u desiredUnit, rec unitReport) bool {
 
 // fetchNext fetches what the next file of a unit needs, and adds the result to its Run. The engine waits
 // for it before it replaces the file.
-func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry.Run) {
-	if !u.RollingOut() || u.Rollout.State != registry.RolloutPending || u.Rollout.ID == "" {
+func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *record.Run) {
+	if !u.RollingOut() || u.Rollout.State != record.RolloutPending || u.Rollout.ID == "" {
 		return
 	}
 	done, err := r.chores.result(ctx, u.Name+u.Rollout.ID, func(ctx context.Context) error {
-		var next registry.Unit
-		err := r.fetch(ctx, nil, func() (_ registry.Unit, err error) {
+		var next record.Unit
+		err := r.fetch(ctx, nil, func() (_ record.Unit, err error) {
 			next, err = withFile(ctx, r.registry, u.Unit, u.Rollout.New)
 			return next, err
 		})
@@ -189,7 +190,7 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 }
 
 // withFile returns a unit with another file of the registry.
-func withFile(ctx context.Context, reg *registry.Registry, u registry.Unit, h unit.Hash) (registry.Unit, error) {
+func withFile(ctx context.Context, reg *registry.Registry, u record.Unit, h unit.Hash) (record.Unit, error) {
 	f, err := reg.File(ctx, h)
 	if err != nil {
 		return u, err
@@ -199,10 +200,10 @@ func withFile(ctx context.Context, reg *registry.Registry, u registry.Unit, h un
 
 // fetch reads a unit, checks its secrets and paths, and pulls its images. It changes no loaded unit. The
 // volumes are about to arrive.
-func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func() (registry.Unit, error)) error {
+func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func() (record.Unit, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
-	var u registry.Unit
+	var u record.Unit
 	var secrets secretFacts
 	err := persist(ctx, func() (err error) {
 		if u, err = read(); err == nil {

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -63,7 +63,7 @@ func (js *jobs) prepareOnce(ctx context.Context, u desiredUnit) error {
 	switch {
 	case !u.Options.Once:
 		return nil
-	case u.RunOf(u.stored).Result == registry.JobSucceeded:
+	case u.RunOf(u.stored).Result == record.JobSucceeded:
 		return g.create(doneFile)
 	case js.alone || g.has(doneFile):
 		return nil
@@ -82,16 +82,16 @@ func (js *jobs) prepareOnce(ctx context.Context, u desiredUnit) error {
 	switch {
 	case g.has(permitFile):
 		return nil
-	case run.Result == registry.JobSucceeded:
+	case run.Result == record.JobSucceeded:
 		return g.create(doneFile)
 	case now.MayRunOnce() || j.claiming && isOwn:
-		run, j.claiming = js.newRun(u, registry.JobClaimed, time.Time{}), true
+		run, j.claiming = js.newRun(u, record.JobClaimed, time.Time{}), true
 	case run.IsOpen() && (!isOwn || !g.has(startedFile)):
-		run.Result = registry.JobInterrupted
+		run.Result = record.JobInterrupted
 	default:
 		return nil
 	}
-	if err = js.registry.SetRun(ctx, now, run); err == nil && run.Result == registry.JobClaimed {
+	if err = js.registry.SetRun(ctx, now, run); err == nil && run.Result == record.JobClaimed {
 		err = errors.Join(os.RemoveAll(g.path(startedFile)), g.create(permitFile))
 	}
 	if err == nil {
@@ -105,28 +105,28 @@ func (js *jobs) prepareOnce(ctx context.Context, u desiredUnit) error {
 func (js *jobs) observeOnce(j *job, s unit.State, isLeaving bool) (isOutdated bool) {
 	g := js.gate(j.desiredUnit)
 	if isLeaving && os.Remove(g.path(permitFile)) == nil {
-		j.run.Result = registry.JobReleased
+		j.run.Result = record.JobReleased
 	}
 	if !g.has(startedFile) || j.run.Machine != js.machine {
-		return j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving
+		return j.RunOf(j.stored).Result == record.JobSucceeded && !g.has(doneFile) && !isLeaving
 	}
-	if j.run.Result == registry.JobClaimed {
-		j.run, j.down, j.wasStarted = js.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}, false
+	if j.run.Result == record.JobClaimed {
+		j.run, j.down, j.wasStarted = js.newRun(j.desiredUnit, record.JobRunning, time.Now()), time.Time{}, false
 	}
 	j.wasStarted = j.wasStarted || s.Started
 	switch {
-	case j.run.Result == registry.JobSucceeded:
+	case j.run.Result == record.JobSucceeded:
 	case g.has(doneFile):
-		j.finish(registry.JobSucceeded, unit.State{Since: time.Now()})
+		j.finish(record.JobSucceeded, unit.State{Since: time.Now()})
 	case !j.run.IsOpen() || !s.IsDown():
 		j.down = time.Time{}
 	case isLeaving, j.wasStarted && !s.Started:
-		j.finish(registry.JobInterrupted, s)
+		j.finish(record.JobInterrupted, s)
 	case s.Active == "failed":
 		j.finish(s.Result, s)
 	default:
 		if j.down = cmp.Or(j.down, time.Now()); js.alarm.isPast(j.down.Add(downDelay)) {
-			j.finish(registry.JobInterrupted, s)
+			j.finish(record.JobInterrupted, s)
 		}
 	}
 	return false

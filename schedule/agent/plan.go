@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -46,7 +46,7 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 	add := func(op operation, name, reason string) { tasks = append(tasks, task{op, name, reason}) }
 	for name, u := range desired {
 		s, loaded := actual[name]
-		launch := u.DesiredState == registry.Launched
+		launch := u.DesiredState == record.Launched
 		switch {
 		case u.paused && loaded:
 			add(unload, name, "unit has a move: "+string(u.Move.Cause))
@@ -85,7 +85,7 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 // desiredUnit is a unit that should be loaded on the machine. Its File and Hash
 // are those that the Runner gets.
 type desiredUnit struct {
-	registry.Unit
+	record.Unit
 	stored unit.Hash  // of the file in the registry; the agent publishes it
 	source *unit.File // the file in the registry
 	paused bool       // a move keeps it off this machine for now
@@ -95,20 +95,20 @@ type desiredUnit struct {
 	successor string // see loadedFile
 }
 
-func desire(u registry.Unit, machine string) desiredUnit {
+func desire(u record.Unit, machine string) desiredUnit {
 	return desiredUnit{Unit: withPorts(u), stored: u.Hash, source: u.File, paused: u.PausedOn(machine)}
 }
 
 // original returns the unit as it is in the registry.
-func (u desiredUnit) original() registry.Unit {
+func (u desiredUnit) original() record.Unit {
 	u.File, u.Hash = u.source, u.stored
 	return u.Unit
 }
 
 // desiredUnits returns the units that should be loaded on the machine, by name.
-func desiredUnits(machine registry.Machine, units []registry.Unit) map[string]desiredUnit {
+func desiredUnits(machine record.Machine, units []record.Unit) map[string]desiredUnit {
 	desired := map[string]desiredUnit{}
-	for _, u := range registry.Assigned(machine, units) {
+	for _, u := range record.Assigned(machine, units) {
 		desired[u.Name] = desire(u, machine.ID)
 	}
 	return desired
@@ -117,7 +117,7 @@ func desiredUnits(machine registry.Machine, units []registry.Unit) map[string]de
 // withPorts adds the ports that the engine has assigned to the environment of a
 // service: PORT0=8000, PORT1=8001 and so on. This changes the hash, so the
 // service restarts when its ports change.
-func withPorts(u registry.Unit) registry.Unit {
+func withPorts(u record.Unit) record.Unit {
 	if len(u.Ports) == 0 || unit.Name(u.Name).Suffix() != ".service" {
 		return u
 	}
@@ -129,11 +129,11 @@ func withPorts(u registry.Unit) registry.Unit {
 }
 
 // withServiceOption adds a line to the section [Service] for each value.
-func withServiceOption(u registry.Unit, name string, values []string) registry.Unit {
+func withServiceOption(u record.Unit, name string, values []string) record.Unit {
 	return withOption(u, "Service", name, values)
 }
 
-func withOption(u registry.Unit, section, name string, values []string) registry.Unit {
+func withOption(u record.Unit, section, name string, values []string) record.Unit {
 	if len(values) == 0 {
 		return u
 	}

@@ -6,14 +6,14 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // pointKeeper is a Pool that keeps recovery points from before updates, see [registry.Update].
 type pointKeeper interface {
 	// KeepPoints returns nil when a unit may be loaded with its file.
-	KeepPoints(ctx context.Context, u registry.Unit) error
+	KeepPoints(ctx context.Context, u record.Unit) error
 }
 
 // points holds back a new file of a unit until the data that it may change has a recovery point. It is owned by the
@@ -37,8 +37,8 @@ type pointFacts struct {
 	err       error
 }
 
-func (p *points) facts(u desiredUnit, groups registry.VolumeGroups) (f pointFacts) {
-	needsPoint := func(g registry.VolumeGroup) bool { return transition.NeedsPoint(g, u.original()) }
+func (p *points) facts(u desiredUnit, groups record.VolumeGroups) (f pointFacts) {
+	needsPoint := func(g record.VolumeGroup) bool { return transition.NeedsPoint(g, u.original()) }
 	f.isMissing = p.keeper != nil && slices.ContainsFunc(groups, needsPoint)
 	if q := p.byUnit[u.Name]; q != nil && q.hash == u.stored {
 		hasSucceeded := q.isDone && q.err == nil
@@ -94,7 +94,7 @@ func checkPoint(c *candidate) decision {
 }
 
 // filesOfPoints returns the files that a unit had at the recovery points.
-func filesOfPoints(groups registry.VolumeGroups, name string) (files []unit.Hash) {
+func filesOfPoints(groups record.VolumeGroups, name string) (files []unit.Hash) {
 	for _, g := range groups {
 		for _, k := range g.Kept {
 			if k.Update == nil {

@@ -10,7 +10,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,7 +24,7 @@ type Pool interface {
 	Check(ctx context.Context, volumes []unit.Volume) error
 	// Arrange brings want.Volumes of a unit into a group, and records its rules. Without an ID the group is
 	// new, and without Copies the volumes leave the pool. No loaded unit uses them.
-	Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error
+	Arrange(ctx context.Context, u unit.Unit, want record.VolumeGroup) error
 	// Attach makes the place of a volume show live data, or returns a fault. An error is about the store, which
 	// a machine that is alone does not ask.
 	Attach(ctx context.Context, live string, v unit.Volume, isAlone bool) (fault, err error)
@@ -49,8 +51,8 @@ var (
 type pooling struct {
 	pool    Pool // may be nil
 	machine string
-	groups  registry.VolumeGroups
-	wishes  map[string]registry.VolumeGroup // by unit; Volumes has its misplaced ones
+	groups  record.VolumeGroups
+	wishes  map[string]record.VolumeGroup // by unit; Volumes has its misplaced ones
 	byUnit  map[string]*arrangement
 	offers  map[string][]unit.Volume // by unit, see autoWish
 	refused map[string]bool          // by the name of an offered volume
@@ -58,7 +60,7 @@ type pooling struct {
 
 // arrangement is step 3 for one unit.
 type arrangement struct {
-	want    registry.VolumeGroup
+	want    record.VolumeGroup
 	cancel  context.CancelFunc // nil unless the chore runs
 	working context.Context
 	err     error
@@ -74,7 +76,7 @@ type arrangementKey struct {
 }
 
 // serves reports whether the arrangement still leads to a wish.
-func (a *arrangement) serves(want registry.VolumeGroup) bool {
+func (a *arrangement) serves(want record.VolumeGroup) bool {
 	hasSameDirection := (want.Copies == 0) == (a.want.Copies == 0)
 	lacksVolume := slices.ContainsFunc(want.Volumes, func(v unit.Volume) bool { return !slices.Contains(a.want.Volumes, v) })
 	return hasSameDirection && !lacksVolume && want.Failover == a.want.Failover
@@ -91,8 +93,8 @@ func (p *pooling) isOffered(name string) bool {
 }
 
 // wish sets the wishes, and adds the leases to the desired units.
-func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit) {
-	p.wishes = map[string]registry.VolumeGroup{}
+func (p *pooling) wish(machine record.Machine, desired map[string]desiredUnit) {
+	p.wishes = map[string]record.VolumeGroup{}
 	p.offers = map[string][]unit.Volume{}
 	if p.refused == nil {
 		p.refused = map[string]bool{}
@@ -104,16 +106,16 @@ func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit)
 	if !isAsked {
 		return
 	}
-	var units []registry.Unit
+	var units []record.Unit
 	for name, u := range desired {
-		if m := u.Move; m != nil && m.Phase == registry.MoveStarting && p.groups.WithID(m.Group.ID).Epoch != m.Group.Epoch {
+		if m := u.Move; m != nil && m.Phase == record.MoveStarting && p.groups.WithID(m.Group.ID).Epoch != m.Group.Epoch {
 			u.paused = true // the engine has yet to switch the data
 			desired[name] = u
 		}
 		u.Machine = machine.ID
 		units = append(units, u.original())
 	}
-	for _, want := range p.groups.Wishes(machine, units) {
+	for _, want := range layout.DesiredGroups(p.groups, machine, units) {
 		for _, name := range want.Units {
 			u := desired[name]
 			if want.Auto {
@@ -232,7 +234,7 @@ func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.Sta
 }
 
 // mayArrange reports whether all loaded units allow a change of a group.
-func (r *reconciler) mayArrange(want registry.VolumeGroup, actual map[string]unit.State) bool {
+func (r *reconciler) mayArrange(want record.VolumeGroup, actual map[string]unit.State) bool {
 	recorded := r.pooling.groups.WithID(want.ID).Units
 	for name, s := range actual {
 		u := r.desired[name]
@@ -297,7 +299,7 @@ func checkPool(c *candidate) (d decision) {
 	lacksGuard := c.unit.Options.AtMostOnce == 0 && unit.Name(c.unit.Name).RunsProcesses()
 	switch {
 	case p.isDisturbed && c.isLoaded():
-		d = decision{outcome: mustUnload, finding: registry.Notice{Text: copying}}
+		d = decision{outcome: mustUnload, finding: record.Notice{Text: copying}}
 	case p.isCopying && !c.isLoaded():
 		d = waitFor(code.UnitCopying, copying)
 	case !c.isDue, c.op != load:
@@ -319,14 +321,14 @@ func checkPool(c *candidate) (d decision) {
 }
 
 // checkNextPool fails if the next file of a unit would stop it for a copy that cannot work. It runs in a chore.
-func (r *reconciler) checkNextPool(ctx context.Context, next registry.Unit) error {
+func (r *reconciler) checkNextPool(ctx context.Context, next record.Unit) error {
 	if next.Options.Copies == 0 {
 		return nil
 	}
 	if r.pooling.pool == nil {
 		return errNoPool
 	}
-	var o registry.Overview
+	var o status.Overview
 	if err := persist(ctx, func() (err error) { o, err = r.registry.Overview(ctx); return err }); err != nil {
 		return err
 	}
@@ -347,7 +349,7 @@ func (r *reconciler) checkNextPool(ctx context.Context, next registry.Unit) erro
 }
 
 // livesOf returns the name of the live data for each volume of a unit that is in the pool.
-func livesOf(groups registry.VolumeGroups, u registry.Unit, machine string) map[string]string {
+func livesOf(groups record.VolumeGroups, u record.Unit, machine string) map[string]string {
 	lives := map[string]string{}
 	for _, v := range u.Profile.Volumes {
 		if g := groups.Of(v.Name, machine); g.ID != "" {
@@ -358,7 +360,7 @@ func livesOf(groups registry.VolumeGroups, u registry.Unit, machine string) map[
 }
 
 // volumesOf returns the pooled volumes of a unit's group, wherever they are.
-func volumesOf(groups registry.VolumeGroups, name string) (names []string) {
+func volumesOf(groups record.VolumeGroups, name string) (names []string) {
 	for _, g := range groups {
 		for _, v := range g.Volumes {
 			if slices.Contains(g.Units, name) {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -73,7 +73,7 @@ func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	return wait.Until(ctx, func() error {
 		o, err := a.cfg.Registry.Overview(ctx)
 		for _, u := range o.Units {
-			if slices.Contains(a.powerOff.units, u.Name) && (u.Verdict.Kind == registry.Starting || u.Machine == a.cfg.Machine.ID) {
+			if slices.Contains(a.powerOff.units, u.Name) && (u.Verdict.Kind == record.Starting || u.Machine == a.cfg.Machine.ID) {
 				return fmt.Errorf("unit %s %s", u.Name, u.Verdict)
 			}
 		}
@@ -110,7 +110,7 @@ func (r *reconciler) stopAll(ctx context.Context, actual map[string]unit.State) 
 	}
 	p.once.Do(func() {
 		for name, u := range r.desired {
-			if u.DesiredState == registry.Launched && !u.Global() {
+			if u.DesiredState == record.Launched && !u.Global() {
 				p.units = append(p.units, name)
 			}
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -98,7 +98,7 @@ func (r *reconciler) obey(tasks []task, actual map[string]unit.State) []task {
 
 // show adds the decisions on a unit, and the result of its last attempt, to its record. A unit that is not
 // loaded gets a record with the given Run, but only if there is a finding to publish.
-func (rec unitReport) show(u desiredUnit, run registry.Run, all decisions, last retry) unitReport {
+func (rec unitReport) show(u desiredUnit, run record.Run, all decisions, last retry) unitReport {
 	isLoaded := rec.state.Name != ""
 	lastLoadCounts := last.op == load && !isLoaded
 	if lastLoadCounts {
@@ -117,13 +117,13 @@ func (rec unitReport) show(u desiredUnit, run registry.Run, all decisions, last 
 	}
 
 	hasItsFile := isLoaded && rec.state.Hash == u.stored && rec.state.Load != "error"
-	lastStartCounts := last.op == start && hasItsFile && u.DesiredState == registry.Launched
+	lastStartCounts := last.op == start && hasItsFile && u.DesiredState == record.Launched
 	switch {
 	case last.outcome != mustRefuse:
 	case lastLoadCounts:
 		rec.state.Since = last.since
 	case lastStartCounts:
-		rec.state.Result = string(registry.CauseRefused)
+		rec.state.Result = string(record.CauseRefused)
 		rec.state.Error = last.finding.Text
 		rec.state.Since = last.since
 		if rec.run.Hold == "" {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -25,7 +26,7 @@ func TestAnAgentIsStalledOnlyIfItHangsBesideAWorkingRegistry(t *testing.T) {
 	withAgent(t, func(e *env) {
 		e.ok(e.agent.Shutdown(e.Context()))
 		runner := hangingRunner{e.runner, make(chan struct{})}
-		a, err := agent.New(agent.Config{Registry: registry.New(e.store, registry.Config{}), Runner: runner, Machine: registry.Machine{ID: "m1"}, TTL: ttl})
+		a, err := agent.New(agent.Config{Registry: registry.New(e.store, registry.Config{}), Runner: runner, Machine: record.Machine{ID: "m1"}, TTL: ttl})
 		e.ok(err)
 		go func() { _ = a.Run(e.Context()) }()
 		after := func(d time.Duration, what string, want bool) {
@@ -34,7 +35,7 @@ func TestAnAgentIsStalledOnlyIfItHangsBesideAWorkingRegistry(t *testing.T) {
 			}
 		}
 		after(time.Hour, "without work", false)
-		e.scheduled("a.service", registry.Launched)
+		e.scheduled("a.service", record.Launched)
 		after(time.Minute, "in one call", false)
 		e.store.begin()
 		after(time.Hour, "without a registry", false)

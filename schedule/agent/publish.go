@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -68,7 +69,7 @@ func (p *publisher) isCaughtUp() bool {
 type unitReport struct {
 	state    unit.State
 	health   string // see registry.UnitState.Health
-	run      registry.Run
+	run      record.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here
 	isBusy   bool // see checkResult
@@ -304,8 +305,8 @@ func (p *publisher) refresh(ctx context.Context, name string, rec unitReport) er
 	return p.registration.SetLeaving(ctx, name)
 }
 
-func (p *publisher) unitState(name string, rec unitReport) registry.UnitState {
-	return registry.UnitState{Unit: name, Machine: p.machine, State: rec.state, Health: rec.health, Run: rec.run}
+func (p *publisher) unitState(name string, rec unitReport) record.UnitState {
+	return record.UnitState{Unit: name, Machine: p.machine, State: rec.state, Health: rec.health, Run: rec.run}
 }
 
 func (p *publisher) remove(ctx context.Context, name string) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -68,8 +69,8 @@ type reconciler struct {
 	returning  registry.Assignment // see keepReturning
 	begun      time.Time
 
-	machine   registry.Machine
-	moves     []registry.Move
+	machine   record.Machine
+	moves     []record.Move
 	desired   map[string]desiredUnit
 	named     map[string]string   // desired or loaded units by each of their unit.Links.Names
 	sockets   map[string][]string // desired sockets by their service
@@ -117,7 +118,7 @@ type retry struct {
 
 // reconcile follows the registry and the Runner, and runs the reconciler until
 // ctx ends.
-func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone func()) {
+func (a *Agent) reconcile(ctx context.Context, m record.Machine, stopAlone func()) {
 	var cache *registry.Cache
 	err := a.retry(ctx, "registry read failed", func() (err error) {
 		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: m.ID})
@@ -137,17 +138,17 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone fun
 }
 
 // readPublished returns the states that an earlier agent of this machine has published. It fails only if ctx ends.
-func (a *Agent) readPublished(ctx context.Context, units []registry.Unit) (map[string]registry.UnitState, error) {
+func (a *Agent) readPublished(ctx context.Context, units []record.Unit) (map[string]record.UnitState, error) {
 	var names []string
 	for _, u := range units {
 		names = append(names, u.Name)
 	}
-	published := map[string]registry.UnitState{}
+	published := map[string]record.UnitState{}
 	var mu sync.Mutex // guards published
 	errs := forEach(names, func(name string) error {
 		return a.retry(ctx, "registry read failed", func() error {
 			states, err := a.cfg.Registry.States(ctx, name)
-			if i := slices.IndexFunc(states, func(s registry.UnitState) bool { return s.Machine == a.cfg.Machine.ID }); i >= 0 {
+			if i := slices.IndexFunc(states, func(s record.UnitState) bool { return s.Machine == a.cfg.Machine.ID }); i >= 0 {
 				mu.Lock()
 				defer mu.Unlock()
 				published[name] = states[i]
@@ -159,7 +160,7 @@ func (a *Agent) readPublished(ctx context.Context, units []registry.Unit) (map[s
 }
 
 // runReconciler returns when ctx ends. Without a cache, the machine is alone.
-func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *registry.Cache, published map[string]registry.UnitState) {
+func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *registry.Cache, published map[string]record.UnitState) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: newSecretFiles(a.cfg),
@@ -408,7 +409,7 @@ func (r *reconciler) recordOf(s unit.State) unitReport {
 	isGuest := u.Guest != nil && u.Machine != r.machine.ID
 	launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
 	check := r.health.result(u.Unit, s)
-	run := registry.Run{Known: true}
+	run := record.Run{Known: true}
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
 		run.Unchecked, run.Images = check.isUnchecked, r.supplies.images(s.Name)

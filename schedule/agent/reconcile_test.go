@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,8 +22,8 @@ import (
 // KEY=VALUE is an [X-Fleet] option.
 func TestPlanTranscripts(t *testing.T) {
 	datadriven.RunTest(t, "testdata/plan", func(t *testing.T, d *datadriven.TestData) string {
-		var machine registry.Machine
-		var units []registry.Unit
+		var machine record.Machine
+		var units []record.Unit
 		actual := make(map[string]unit.State)
 		for line := range strings.Lines(d.Input) {
 			words := strings.Fields(line)
@@ -38,9 +38,9 @@ func TestPlanTranscripts(t *testing.T) {
 			}
 			switch words[0] {
 			case "machine":
-				machine = registry.Machine{ID: words[1], PublicIP: netip.MustParseAddr("127.0.0.1"), Metadata: options}
+				machine = record.Machine{ID: words[1], PublicIP: netip.MustParseAddr("127.0.0.1"), Metadata: options}
 			case "unit":
-				units = append(units, testUnit(t, words[1], registry.State(rest[0]), options))
+				units = append(units, testUnit(t, words[1], record.State(rest[0]), options))
 			case "held":
 				u := testUnit(t, words[1], "", options)
 				actual[words[1]] = unit.State{Hash: u.Hash, Started: rest[0] == "launched"}
@@ -57,7 +57,7 @@ func TestPlanTranscripts(t *testing.T) {
 	})
 }
 
-func testUnit(t *testing.T, name string, target registry.State, options map[string]string) registry.Unit {
+func testUnit(t *testing.T, name string, target record.State, options map[string]string) record.Unit {
 	t.Helper()
 	text := "[Service]\nExecStart=/bin/true " + options["version"] + "\n[X-Fleet]\n"
 	for k, v := range options {
@@ -73,13 +73,13 @@ func testUnit(t *testing.T, name string, target registry.State, options map[stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	return registry.Unit{Name: name, File: f, Hash: f.Hash(), Options: o, DesiredState: target, Machine: options["on"]}
+	return record.Unit{Name: name, File: f, Hash: f.Hash(), Options: o, DesiredState: target, Machine: options["on"]}
 }
 
 func TestServiceGetsItsPortsInTheEnvironment(t *testing.T) {
-	u := testUnit(t, "web@1.service", registry.Launched, map[string]string{"on": "m1", "Ports": "dynamic:2"})
+	u := testUnit(t, "web@1.service", record.Launched, map[string]string{"on": "m1", "Ports": "dynamic:2"})
 	u.Ports = []uint16{8000, 8003}
-	desired := desiredUnits(registry.Machine{ID: "m1"}, []registry.Unit{u})
+	desired := desiredUnits(record.Machine{ID: "m1"}, []record.Unit{u})
 	if len(desired) != 1 {
 		t.Fatalf("got %d units, want 1", len(desired))
 	}

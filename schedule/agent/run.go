@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,7 +24,7 @@ const (
 
 // history is what the reconciler remembers of a unit with one file. It becomes the published Run.
 type history struct {
-	registry.Run
+	record.Run
 	hash unit.Hash
 	// again is the reason to start the unit although the Runner has started it, or "".
 	again string
@@ -58,13 +58,13 @@ type history struct {
 
 func (r *reconciler) history(name string) *history {
 	if h := r.histories[name]; h == nil || h.hash != r.desired[name].Hash {
-		r.histories[name] = &history{hash: r.desired[name].Hash, Run: registry.Run{Known: true}}
+		r.histories[name] = &history{hash: r.desired[name].Hash, Run: record.Run{Known: true}}
 	}
 	return r.histories[name]
 }
 
 // observe updates the history of a loaded unit.
-func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
+func (r *reconciler) observe(u desiredUnit, s unit.State) record.Run {
 	h, now := r.history(u.Name), time.Now()
 	switch {
 	case !h.seen:
@@ -74,7 +74,7 @@ func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
 		}
 	case s.Restarts < h.restarts || s.IsDown():
 		h.Crashes, h.FirstCrash, h.restarted = 0, time.Time{}, now
-	case u.Pauses(registry.UnitState{State: s}):
+	case u.Pauses(record.UnitState{State: s}):
 		h.Crashes, h.FirstCrash, h.restarted = 0, time.Time{}, time.Time{}
 	case s.Restarts > h.restarts:
 		if ran := now.Sub(h.restarted) - u.Profile.RestartDelay; ran < shortRun {
@@ -88,7 +88,7 @@ func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
 		h.Crashes, h.FirstCrash = 0, time.Time{}
 	}
 	switch {
-	case s.IsDown() || s.IsActive() && !s.Pending || u.Pauses(registry.UnitState{State: s}):
+	case s.IsDown() || s.IsActive() && !s.Pending || u.Pauses(record.UnitState{State: s}):
 		h.starting = time.Time{}
 	case h.starting.IsZero():
 		h.starting = now
@@ -101,7 +101,7 @@ func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
 
 // hasFinished reports whether a unit is a job that must not run again.
 func hasFinished(u desiredUnit, s unit.State) bool {
-	return u.Profile.Job && s.Active == "inactive" && s.Result != string(registry.CauseDependency)
+	return u.Profile.Job && s.Active == "inactive" && s.Result != string(record.CauseDependency)
 }
 
 // resume marks the launched units that are down and must start again:
@@ -127,9 +127,9 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 			r.jobs.job(u).release()
 			h.ended = false
 		}
-		neverRan := s.Result == string(registry.CauseDependency)
+		neverRan := s.Result == string(record.CauseDependency)
 		switch {
-		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
+		case u.DesiredState != record.Launched || s.Hash != u.Hash || !s.Started:
 			h.again, h.lacks, h.ended = "", "", false
 		case r.wasFenced(u, s):
 			h.again = "it has its lease again"
@@ -183,7 +183,7 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 	}
 	h.ended = s.Active == "inactive" && s.Result == "success" && time.Since(s.Since) >= downDelay &&
 		!slices.ContainsFunc(dependencies, func(d unit.State) bool { return !d.IsActive() })
-	if s.Result == string(registry.CauseDependency) && !isBlocked && time.Since(cmp.Or(h.resumed, last)) >= max(h.backOff, downDelay) {
+	if s.Result == string(record.CauseDependency) && !isBlocked && time.Since(cmp.Or(h.resumed, last)) >= max(h.backOff, downDelay) {
 		return "the last start has failed on a dependency"
 	}
 	return ""

@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -62,7 +63,7 @@ func checkSecrets(c *candidate) decision {
 
 // read returns the secrets of a unit. They include those of Quadlet's Secret= that the cluster has. An error
 // is about the store.
-func (f secretFiles) read(ctx context.Context, u registry.Unit) (secretFacts, error) {
+func (f secretFiles) read(ctx context.Context, u record.Unit) (secretFacts, error) {
 	names := slices.Clone(u.Options.Secrets)
 	for _, name := range u.Profile.Secrets {
 		if exists, err := f.registry.HasSecret(ctx, name); err != nil {
@@ -77,7 +78,7 @@ func (f secretFiles) read(ctx context.Context, u registry.Unit) (secretFacts, er
 			return secretFacts{missing: errors.New("secrets are disabled on this machine")}, nil
 		}
 		value, err := f.registry.Secret(ctx, name)
-		if _, invalid := errors.AsType[*registry.InvalidError](err); invalid {
+		if _, invalid := errors.AsType[*record.InvalidError](err); invalid {
 			return secretFacts{missing: err}, nil
 		}
 		if err != nil {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // stateReads notes the keys of unit states that are read.
@@ -29,8 +29,8 @@ func (s *stateReads) Get(ctx context.Context, key string, opts kv.GetOptions) (k
 
 func TestAStartingAgentReadsOnlyTheStatesOfItsOwnUnits(t *testing.T) {
 	withAgent(t, func(e *env) {
-		e.scheduled("own.service", registry.Launched)
-		e.create("other.service", registry.Launched, "[Service]\nExecStart=/other")
+		e.scheduled("own.service", record.Launched)
+		e.create("other.service", record.Launched, "[Service]\nExecStart=/other")
 		e.ok(e.reg.Schedule(e.Context(), "other.service", "m2"))
 		e.stop()
 		e.ok(<-e.ended)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -47,9 +49,9 @@ type supplies struct {
 	log      *slog.Logger
 	lanes    [roles]chan struct{} // limit the looks for which no unit waits; capacity 1, or nil
 
-	units   []registry.Unit // all units in the scope of the machine
-	groups  registry.VolumeGroups
-	layout  *registry.Layout // of the desired units; nil until needed
+	units   []record.Unit // all units in the scope of the machine
+	groups  record.VolumeGroups
+	layout  *layout.Layout // of the desired units; nil until needed
 	byUnit  map[string]*supply
 	settled map[string]bool // the desired units that have been loaded here
 	sweepAt time.Time
@@ -111,7 +113,7 @@ type found struct {
 }
 
 // update advances all units. It returns those with a new result.
-func (s *supplies) update(ctx context.Context, machine registry.Machine, desired map[string]desiredUnit, actual map[string]unit.State) (changed []string) {
+func (s *supplies) update(ctx context.Context, machine record.Machine, desired map[string]desiredUnit, actual map[string]unit.State) (changed []string) {
 	if s.supplier == nil {
 		return nil
 	}
@@ -125,7 +127,7 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 	for _, u := range s.units {
 		d, isDesired := desired[u.Name]
 		_, isAsked := u.Supplies[s.machine]
-		if !u.Profile.NeedsSupply() || u.DesiredState == registry.Inactive || !isDesired && !isAsked {
+		if !u.Profile.NeedsSupply() || u.DesiredState == record.Inactive || !isDesired && !isAsked {
 			continue
 		}
 		role := asStandby
@@ -138,7 +140,7 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
 			p = &supply{hash: u.Hash, created: u.Created, retries: true}
 		}
-		isLaunched := u.DesiredState == registry.Launched
+		isLaunched := u.DesiredState == record.Launched
 		isStartAsked := u.StartRequest > p.request || isLaunched && !p.isLaunched
 		if isStartAsked && role == isLoaded && actual[u.Name].IsDown() {
 			p.lookBeforeStart()
@@ -213,7 +215,7 @@ func (s *supplies) watch(ctx context.Context) {
 }
 
 // advance runs a look if one is due. It reports whether the result differs from the last one.
-func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool {
+func (s *supplies) advance(ctx context.Context, u record.Unit, p *supply) bool {
 	if !s.alarm.isPast(p.next) {
 		return false
 	}
@@ -276,15 +278,15 @@ func (f *found) differsFrom(next *found) bool {
 
 // look gets the supplies of a unit. It fails only if the registry does. If another machine records an image
 // first, look gets that one.
-func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptions) (f found, err error) {
+func (s *supplies) look(ctx context.Context, u record.Unit, o unit.SupplyOptions) (f found, err error) {
 	o.IsNetworkComing = func(name string) bool {
 		units, err := s.registry.Units(ctx)
-		return err != nil || slices.ContainsFunc(units, func(other registry.Unit) bool { return slices.Contains(other.Profile.MadeNetworks, name) })
+		return err != nil || slices.ContainsFunc(units, func(other record.Unit) bool { return slices.Contains(other.Profile.MadeNetworks, name) })
 	}
 	if o.Images, err = s.wantedImages(ctx, u, o.Adopt); err == nil && len(u.Profile.Images) > 0 {
 		o.Login, err = s.registry.Login(ctx)
 	}
-	if _, isInvalid := errors.AsType[*registry.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
+	if _, isInvalid := errors.AsType[*record.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
 		return f, err
 	}
 	for {
@@ -316,7 +318,7 @@ func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptio
 }
 
 // wantedImages returns the images that a unit must run. A name without one gets the loaded image of that name.
-func (s *supplies) wantedImages(ctx context.Context, u registry.Unit, isLoaded bool) (unit.Images, error) {
+func (s *supplies) wantedImages(ctx context.Context, u record.Unit, isLoaded bool) (unit.Images, error) {
 	pins, err := s.registry.Images(ctx, u, s.machine)
 	open := slices.DeleteFunc(slices.Clone(u.Profile.Images), func(use unit.ImageUse) bool { _, ok := pins[use.Name]; return ok })
 	if err != nil || len(open) == 0 || isLoaded {
@@ -325,7 +327,7 @@ func (s *supplies) wantedImages(ctx context.Context, u registry.Unit, isLoaded b
 	loaded, err := s.registry.LoadedImages(ctx)
 	found := unit.Images{}
 	for _, use := range open {
-		if i := slices.IndexFunc(loaded, func(l registry.LoadedImage) bool { return l.Matches(use.Name) }); i >= 0 {
+		if i := slices.IndexFunc(loaded, func(l record.LoadedImage) bool { return l.Matches(use.Name) }); i >= 0 {
 			found[use.Name] = loaded[i].Image
 		}
 	}
@@ -345,7 +347,7 @@ func (f *found) String() string {
 }
 
 // isNew reports whether the group of a unit to load has not run here yet. It sets p.waits.
-func (s *supplies) isNew(machine registry.Machine, desired map[string]desiredUnit, name string, p *supply) bool {
+func (s *supplies) isNew(machine record.Machine, desired map[string]desiredUnit, name string, p *supply) bool {
 	if p.waits = false; p.role != toLoad {
 		return false
 	}
@@ -355,10 +357,10 @@ func (s *supplies) isNew(machine registry.Machine, desired map[string]desiredUni
 	return isNew
 }
 
-func (s *supplies) groupOf(machine registry.Machine, desired map[string]desiredUnit, name string) []string {
+func (s *supplies) groupOf(machine record.Machine, desired map[string]desiredUnit, name string) []string {
 	if s.layout == nil {
-		units := slices.DeleteFunc(slices.Clone(s.units), func(u registry.Unit) bool { return desired[u.Name].Name == "" })
-		s.layout = registry.NewLayout(units, []registry.Machine{machine}, nil)
+		units := slices.DeleteFunc(slices.Clone(s.units), func(u record.Unit) bool { return desired[u.Name].Name == "" })
+		s.layout = layout.New(units, []record.Machine{machine}, nil)
 	}
 	return s.layout.Group(name)
 }
@@ -374,7 +376,7 @@ func (s *supplies) holdsBack(name string) bool {
 }
 
 // awaits reports whether a unit must not be loaded yet. A unit without needs waits for its new group, too.
-func (s *supplies) awaits(machine registry.Machine, desired map[string]desiredUnit, name string) bool {
+func (s *supplies) awaits(machine record.Machine, desired map[string]desiredUnit, name string) bool {
 	if p := s.byUnit[name]; p != nil || len(s.byUnit) == 0 {
 		return p != nil && p.waits
 	}
@@ -383,11 +385,11 @@ func (s *supplies) awaits(machine registry.Machine, desired map[string]desiredUn
 }
 
 // report writes the registry.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
-func (s *supplies) report(ctx context.Context, u registry.Unit, p *supply, isNew bool) {
+func (s *supplies) report(ctx context.Context, u record.Unit, p *supply, isNew bool) {
 	if p.found == nil || u.Global() || p.waits && p.found.lack == nil {
 		return
 	}
-	next, stored := registry.Supply{Hash: u.Hash.String()}, u.Supplies[s.machine]
+	next, stored := record.Supply{Hash: u.Hash.String()}, u.Supplies[s.machine]
 	if lack := p.found.lack; lack != nil && (p.role == asStandby || p.role == toLoad && (p.waits || !lack.Doubtful)) {
 		next.Lacks, next.Stays = lack.Reason, p.role == toLoad && !isNew
 	}
@@ -417,7 +419,7 @@ type imageFacts struct {
 	lack      *unit.LackError // may be nil
 }
 
-func (s *supplies) facts(machine registry.Machine, desired map[string]desiredUnit, name string) imageFacts {
+func (s *supplies) facts(machine record.Machine, desired map[string]desiredUnit, name string) imageFacts {
 	f := imageFacts{isAwaited: s.awaits(machine, desired, name)}
 	if p := s.byUnit[name]; p != nil && p.found != nil {
 		f.lack = p.found.lack
@@ -471,7 +473,7 @@ func (s *supplies) images(name string) string {
 
 // sweep keeps the images of the present, the previous and the next file of each unit, and of the files that an undo may need.
 // It also keeps the own images of all other units, because no registry could replace them.
-func (s *supplies) sweep(ctx context.Context, units []registry.Unit, groups registry.VolumeGroups) (err error) {
+func (s *supplies) sweep(ctx context.Context, units []record.Unit, groups record.VolumeGroups) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("unused images cannot be removed", "err", err)
@@ -481,9 +483,9 @@ func (s *supplies) sweep(ctx context.Context, units []registry.Unit, groups regi
 	if err != nil {
 		return err
 	}
-	for _, u := range slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !unit.Name(u.Name).IsQuadlet() }) {
+	for _, u := range slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return !unit.Name(u.Name).IsQuadlet() }) {
 		hashes := append([]unit.Hash{u.Hash}, filesOfPoints(groups, u.Name)...)
-		if r := u.Rollout; r != nil && (r.State != registry.RolloutFailed || u.RollingOut()) {
+		if r := u.Rollout; r != nil && (r.State != record.RolloutFailed || u.RollingOut()) {
 			hashes = append(hashes, r.New, r.Old)
 		}
 		for _, h := range slices.Compact(hashes) {

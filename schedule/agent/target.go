@@ -4,13 +4,13 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // asServed returns a unit with the targets that its routes have on this machine. The tunnel does not reach a port
 // that the Runner keeps private, so such a route ends at the private address of the container.
-func (h *healthChecks) asServed(u registry.Unit, s unit.State) registry.Unit {
+func (h *healthChecks) asServed(u record.Unit, s unit.State) record.Unit {
 	if !s.KeepsPortsPrivate || !s.Private.IsValid() || h.machine.Load().Facts[traffic.NoPrivatePortsFact] != "" {
 		return u
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -40,7 +41,7 @@ func (a *Agent) SetTTL(d time.Duration) {
 }
 
 // update publishes the description of the machine, with its TTL.
-func (a *Agent) update(ctx context.Context, reg *registry.Registration, m registry.Machine) error {
+func (a *Agent) update(ctx context.Context, reg *registry.Registration, m record.Machine) error {
 	if err := reg.Update(ctx, m); err != nil {
 		return err
 	}

@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,21 +17,21 @@ import (
 type Copier interface {
 	// Copy only checks that a copy is possible while the move is preparing. While it is copying, Copy returns
 	// nil when all volumes are verified, on disk and in place. It calls report on the caller's goroutine.
-	Copy(ctx context.Context, m registry.Move, report func(registry.MoveProgress)) error
+	Copy(ctx context.Context, m record.Move, report func(record.MoveProgress)) error
 }
 
 // progressInterval is the time between two writes of Move.Progress in one step.
 const progressInterval = 2 * time.Second
 
 // copyVolumes does the part of a task that is about data, and returns the move with its result.
-func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.Move {
+func (r *reconciler) copyVolumes(ctx context.Context, m record.Move) record.Move {
 	failure, progress, written := errors.New("the target cannot copy volumes: that needs the mutual TLS of strake"), m.Progress, time.Now()
 	copier := r.copier
 	if m.Group.ID != "" || m.IsRecovery() {
 		copier = r.pooling.pool
 	}
 	if copier != nil {
-		failure = copier.Copy(ctx, m, func(p registry.MoveProgress) {
+		failure = copier.Copy(ctx, m, func(p record.MoveProgress) {
 			isNewStep := p.Step != progress.Step
 			progress = p
 			if !isNewStep && time.Since(written) < progressInterval {
@@ -43,12 +44,12 @@ func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.
 			written = time.Now()
 		})
 	}
-	if failure == nil && m.Phase == registry.MoveCopying {
+	if failure == nil && m.Phase == record.MoveCopying {
 		failure = r.data.markCopies(ctx, m)
 	}
 	m.Progress = progress
 	if progress.Step != "" { // the numbers are those of the step
-		m.Progress = registry.MoveProgress{}
+		m.Progress = record.MoveProgress{}
 	}
 	if failure != nil {
 		m.Message = failure.Error()
@@ -57,9 +58,9 @@ func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.
 }
 
 // hasLeftCopies reports whether a move may have taken volumes from this machine, and no move is bringing some back.
-func (r *reconciler) hasLeftCopies(m registry.Move) bool {
-	return m.Cause == registry.MoveVolume && m.From == r.machine.ID && (m.Phase == registry.MoveStarting || m.Finished()) &&
-		!slices.ContainsFunc(r.moves, func(o registry.Move) bool { return o.Cause == m.Cause && o.To == m.From && !o.Finished() })
+func (r *reconciler) hasLeftCopies(m record.Move) bool {
+	return m.Cause == record.MoveVolume && m.From == r.machine.ID && (m.Phase == record.MoveStarting || m.Finished()) &&
+		!slices.ContainsFunc(r.moves, func(o record.Move) bool { return o.Cause == m.Cause && o.To == m.From && !o.Finished() })
 }
 
 // recordWait is how long a unit waits until the engine records its volumes, or moves it away.
@@ -67,8 +68,8 @@ const recordWait = 3 * time.Second
 
 // volumeFacts is what the store says about the volumes of a unit.
 type volumeFacts struct {
-	moving string           // a volume that the unit writes, and a move is copying
-	layout *registry.Layout // nil if the records were not read
+	moving string         // a volume that the unit writes, and a move is copying
+	layout *layout.Layout // nil if the records were not read
 	// isUnrecorded is true if the unit is to be loaded, and the records do not place all its volumes here.
 	isUnrecorded bool
 	isOverdue    bool   // that has lasted for recordWait; only then are the fields below set
@@ -110,7 +111,7 @@ func (r *reconciler) readVolumes(ctx context.Context, u desiredUnit, op operatio
 	if err != nil {
 		return f, err
 	}
-	f.layout = registry.NewLayout([]registry.Unit{u.Unit}, []registry.Machine{r.machine}, records)
+	f.layout = layout.New([]record.Unit{u.Unit}, []record.Machine{r.machine}, records)
 	if op != load || u.Global() {
 		return f, nil
 	}
@@ -152,9 +153,9 @@ func (r *reconciler) movingVolume(ctx context.Context, u desiredUnit) (string, e
 }
 
 // lacksRecord reports whether a unit writes a volume that is not recorded for it on the machine.
-func lacksRecord(u desiredUnit, records []registry.Volume, machine string) bool {
+func lacksRecord(u desiredUnit, records []record.Volume, machine string) bool {
 	return slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool {
-		return !v.ReadOnly && !slices.ContainsFunc(records, func(c registry.Volume) bool {
+		return !v.ReadOnly && !slices.ContainsFunc(records, func(c record.Volume) bool {
 			isHere := c.Machine == machine && !c.Forgotten
 			return isHere && c.Name == v.Name && c.UsedBy(u.Name)
 		})

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -82,7 +84,7 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 	for name, c := range cs.byUnit {
 		rec, s := records[name], actual[name]
 		if rec.health != "" || !s.IsActive() {
-			mayAnswer := rec.health == registry.Healthy || rec.isBusy
+			mayAnswer := rec.health == record.Healthy || rec.isBusy
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
@@ -90,15 +92,15 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
-			rec.run.Serving = registry.ServingWithdrawn
+			rec.run.Serving = record.ServingWithdrawn
 		case rec.health == "" || rec.isBusy: // a slow answer is better than none
-			rec.run.Serving = registry.ServingUnchecked
+			rec.run.Serving = record.ServingUnchecked
 		case isOnTrial && !rec.run.Steady:
-			rec.run.Serving = registry.ServingTrial
+			rec.run.Serving = record.ServingTrial
 		default:
-			rec.run.Serving = registry.ServingReady
+			rec.run.Serving = record.ServingReady
 		}
-		rec.run.Routes = registry.FormatRoutes(c.Routes())
+		rec.run.Routes = layout.FormatRoutes(c.Routes())
 		records[name] = rec
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Role says what a caller may do.
@@ -130,7 +130,7 @@ func (s *Server) machineName(r *http.Request, id string) string {
 }
 
 // unitFor returns a unit as the sender of a request may see it.
-func unitFor(r *http.Request, u registry.Unit) Unit {
+func unitFor(r *http.Request, u record.Unit) Unit {
 	if roleOf(r).Allows(RoleAdmin) {
 		return unitOf(u)
 	}

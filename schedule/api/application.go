@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ type Application struct {
 	Name string
 	// Units has sorted names, without templates. It is empty if only the data of the application is left.
 	Units   []string
-	Volumes []registry.Volume
+	Volumes []record.Volume
 	// Sites are the frontends of its units. URLs says where clients reach it, also at published ports.
 	Sites []unit.Frontend
 	URLs  []string
@@ -33,9 +33,9 @@ type Health struct {
 	State HealthState
 	// Subject is the unit or the site that has decided the state, or "". Verdict is set for a unit.
 	Subject string
-	Verdict registry.Kind
+	Verdict record.Kind
 	// Code is set if a finding has decided the state.
-	Code registry.FindingCode
+	Code record.FindingCode
 }
 
 // HealthState is a Health in one word.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -29,7 +30,7 @@ func TestBackupNowNamesAnOldServer(t *testing.T) {
 // The first round can take hours, and its snapshots lack the writes of that time.
 func TestBackupNowDoesNotJoinTheFirstRound(t *testing.T) {
 	reg := registry.New(openStore(t), registry.Config{})
-	enable := func(r *registry.Repository) { *r = registry.Repository{Address: "there", Round: 1} }
+	enable := func(r *record.Repository) { *r = record.Repository{Address: "there", Round: 1} }
 	if err := reg.UpdateRepository(t.Context(), enable); err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -18,7 +19,7 @@ func BenchmarkListUnits(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if err := reg.CreateUnit(b.Context(), fmt.Sprintf("u%d.service", i), f, registry.Launched); err != nil {
+		if err := reg.CreateUnit(b.Context(), fmt.Sprintf("u%d.service", i), f, record.Launched); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -202,7 +203,7 @@ func (c *Client) PutUnit(ctx context.Context, u Unit) error {
 }
 
 // SetDesiredState changes the desired state of a unit.
-func (c *Client) SetDesiredState(ctx context.Context, name string, desired registry.State) error {
+func (c *Client) SetDesiredState(ctx context.Context, name string, desired record.State) error {
 	return c.PutUnit(ctx, Unit{Name: name, DesiredState: desired})
 }
 
@@ -254,7 +255,7 @@ func (c *Client) MachineStatus(ctx context.Context, id string) (MachineStatus, e
 // SetMachineState opens, cordons or drains a machine, which may be down. If the cluster has never had a
 // machine with this ID, the error matches registry.ErrMachineNotFound. For the ID of a name, see Names.
 func (c *Client) SetMachineState(ctx context.Context, id string, state schedule.MachineState) error {
-	return c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: registry.FormatMachineState(state)}, nil)
+	return c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: record.FormatMachineState(state)}, nil)
 }
 
 func machinePath(id string) string { return "machines/" + url.PathEscape(id) + "/state" }

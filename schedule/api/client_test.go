@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -73,15 +74,15 @@ func TestClientTakesAUnitThroughItsLife(t *testing.T) {
 	}
 	steps := []error{
 		c.PutUnit(ctx, hello(name)),
-		c.SetDesiredState(ctx, name, registry.Launched),
+		c.SetDesiredState(ctx, name, record.Launched),
 		reg.Schedule(ctx, name, "m1"),
-		reg.PublishState(ctx, registry.UnitState{Unit: name, Machine: "m1", State: unit.State{Hash: unit.Hash{1}, Active: "failed", Result: "exit-code"}}, time.Hour),
+		reg.PublishState(ctx, record.UnitState{Unit: name, Machine: "m1", State: unit.State{Hash: unit.Hash{1}, Active: "failed", Result: "exit-code"}}, time.Hour),
 	}
 	if err := errors.Join(steps...); err != nil {
 		t.Fatal(err)
 	}
 	u, err := c.Unit(ctx, name)
-	if err != nil || u.DesiredState != registry.Launched || u.ActualState != registry.Loaded || u.MachineID != "m1" {
+	if err != nil || u.DesiredState != record.Launched || u.ActualState != record.Loaded || u.MachineID != "m1" {
 		t.Errorf("got %+v, %v", u, err)
 	}
 	if f, err := u.File(); err != nil || f.String() != "[Service]\nExecStart=/usr/bin/hello\n" {
@@ -186,7 +187,7 @@ func TestClientOperatesACluster(t *testing.T) {
 	reg := registry.New(openStore(t), registry.Config{})
 	c := connect(t, reg, api.ServerConfig{})
 	ctx := t.Context()
-	if _, err := reg.Join(ctx, registry.Machine{ID: "m1", Capacity: &schedule.Resources{CPU: 2000}}, "1", time.Hour); err != nil {
+	if _, err := reg.Join(ctx, record.Machine{ID: "m1", Capacity: &schedule.Resources{CPU: 2000}}, "1", time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.SetMachineState(ctx, "m1", schedule.Draining); err != nil {
@@ -199,7 +200,7 @@ func TestClientOperatesACluster(t *testing.T) {
 	if err != nil || len(machines) != 1 || machines[0].State != "draining" || machines[0].Capacity == nil || machines[0].Capacity.MilliCPU != 2000 {
 		t.Errorf("got machines %+v, %v", machines, err)
 	}
-	if err := c.PutUnit(ctx, api.Unit{Name: "a.service", DesiredState: registry.Launched, Options: hello("a.service").Options}); err != nil {
+	if err := c.PutUnit(ctx, api.Unit{Name: "a.service", DesiredState: record.Launched, Options: hello("a.service").Options}); err != nil {
 		t.Fatal(err)
 	}
 	e, err := c.Explain(ctx, "a.service", "m1 open")

@@ -11,11 +11,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type eventList struct {
-	Events []registry.Event `json:"events"`
+	Events []record.Event `json:"events"`
 }
 
 func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, _ string) error {
@@ -25,7 +25,7 @@ func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, _ string) er
 	}
 	events, err := s.reg.Events(r.Context(), since) // also with follow, so that an outage gets its status
 	if err != nil || r.URL.Query().Get("follow") != "true" {
-		return send(w, eventList{append([]registry.Event{}, events...)}, err)
+		return send(w, eventList{append([]record.Event{}, events...)}, err)
 	}
 	out := beginStream(w)
 	for e := range s.reg.FollowEvents(r.Context(), since) {
@@ -76,26 +76,26 @@ func sinceQuery(since time.Time) url.Values {
 }
 
 // Events is [registry.Registry.Events]. If the server has no history, the error is an [*Error] with code 404.
-func (c *Client) Events(ctx context.Context, since time.Time) ([]registry.Event, error) {
+func (c *Client) Events(ctx context.Context, since time.Time) ([]record.Event, error) {
 	list, err := get[eventList](ctx, c, "events", sinceQuery(since))
 	return list.Events, err
 }
 
 // FollowEvents is like [registry.Registry.FollowEvents]. It ends with an error when ctx or the connection ends.
-func (c *Client) FollowEvents(ctx context.Context, since time.Time) iter.Seq2[registry.Event, error] {
-	return func(yield func(registry.Event, error) bool) {
+func (c *Client) FollowEvents(ctx context.Context, since time.Time) iter.Seq2[record.Event, error] {
+	return func(yield func(record.Event, error) bool) {
 		query := sinceQuery(since)
 		query.Set("follow", "true")
 		resp, err := c.request(ctx, http.MethodGet, "events", query, nil)
 		if err != nil {
-			yield(registry.Event{}, err)
+			yield(record.Event{}, err)
 			return
 		}
 		defer resp.Body.Close()
 		for dec := json.NewDecoder(resp.Body); ; {
-			var e registry.Event
+			var e record.Event
 			if err := dec.Decode(&e); err != nil {
-				yield(registry.Event{}, fmt.Errorf("the connection has ended: %w", err))
+				yield(record.Event{}, fmt.Errorf("the connection has ended: %w", err))
 				return
 			}
 			if !yield(e, nil) {
@@ -145,7 +145,7 @@ func (c *Client) earlierLogs(ctx context.Context, logs []UnitLog, withUnloads bo
 		seen[l] = true
 	}
 	for _, e := range events {
-		if e.Kind == registry.EventUnload && !withUnloads {
+		if e.Kind == record.EventUnload && !withUnloads {
 			continue
 		}
 		add(UnitLog{e.Unit, e.From}, e.FromName)

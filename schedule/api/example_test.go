@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -31,7 +32,7 @@ func Example() {
 	ctx := context.Background()
 	err = client.PutUnit(ctx, api.Unit{
 		Name:         "hello.service",
-		DesiredState: registry.Launched,
+		DesiredState: record.Launched,
 		Options:      []api.Option{{Section: "Service", Name: "ExecStart", Value: "/usr/bin/hello"}},
 	})
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Explanation explains why a unit is on its machine, or why it has none.
@@ -21,9 +22,9 @@ type Explanation struct {
 	// empty if the unit can move.
 	Pinned string `json:"pinned,omitempty"`
 	// Ties are the ties of the unit.
-	Ties []registry.Tie `json:"ties,omitempty"`
+	Ties []record.Tie `json:"ties,omitempty"`
 	// Names has the machines that have a name.
-	Names registry.Names `json:"names,omitempty"`
+	Names record.Names `json:"names,omitempty"`
 	// IsCompose is true if the unit is generated from a service of a Compose project.
 	IsCompose bool `json:"compose,omitempty"`
 }
@@ -102,7 +103,7 @@ func (e Explanation) optionsPlace() string {
 }
 
 // adviceOn says how to lift a tie. It names no generated file, because the next apply would undo an edit.
-func (e Explanation) adviceOn(t registry.Tie) string {
+func (e Explanation) adviceOn(t record.Tie) string {
 	switch {
 	case !e.IsCompose:
 		return t.Advice()
@@ -145,13 +146,13 @@ func (e Explanation) advice() (lines []string) {
 }
 
 // AddLayout sets Pinned, IsCompose, Ties and Names.
-func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
+func (e *Explanation) AddLayout(l *layout.Layout, u record.Unit) {
 	e.Names = maps.Clone(l.Names())
-	maps.DeleteFunc(e.Names, func(_ string, m registry.NamedMachine) bool { return m.Name == "" })
+	maps.DeleteFunc(e.Names, func(_ string, m record.NamedMachine) bool { return m.Name == "" })
 	home := l.Home(u.Name)
 	e.Pinned = home.Reason
 	e.IsCompose = u.Profile.Compose.IsSet()
-	isPooled := slices.ContainsFunc(l.VolumeGroups(), func(g registry.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
+	isPooled := slices.ContainsFunc(l.VolumeGroups(), func(g record.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
 	switch {
 	case home.Machine == "" || u.Options.PinFirst && u.Options.LocalVolume == "":
 	case isPooled || u.Options.Copies > 0:
@@ -159,5 +160,5 @@ func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
 	default:
 		e.Pinned += "; with Pin=no in " + e.optionsPlace() + " the unit can move without its data"
 	}
-	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t registry.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
+	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t record.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
 }

@@ -7,16 +7,16 @@ import (
 	"net/http"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Finding is something that is wrong in the cluster, or will be. Its texts can contain control characters.
 type Finding struct {
 	// Code, Subject and Machine identify the finding, see [registry.Notice].
-	Code    registry.FindingCode `json:"code,omitempty"`
-	Subject string               `json:"subject,omitempty"`
-	Machine string               `json:"machine,omitempty"`
+	Code    record.FindingCode `json:"code,omitempty"`
+	Subject string             `json:"subject,omitempty"`
+	Machine string             `json:"machine,omitempty"`
 
 	Text   string `json:"text"`
 	Advice string `json:"advice,omitempty"`
@@ -50,7 +50,7 @@ func (c *Client) Findings(ctx context.Context) ([]Finding, error) {
 func (f Finding) withCode() Finding {
 	if f.Code == "" {
 		id := code.OfOldFinding(f.Text, f.Advice, f.Problem)
-		f.Code = registry.FindingCode(id.Code)
+		f.Code = record.FindingCode(id.Code)
 		f.Subject = id.Subject
 		f.Machine = id.Machine
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -141,7 +142,7 @@ func (rigListener) Addr() net.Addr { return &net.UnixAddr{Net: "pipe"} }
 func (r *rig) create(name, text string) {
 	f, err := unit.Parse([]byte("[Service]\nExecStart=/x\n" + text))
 	r.ok(err)
-	r.ok(r.writer.CreateUnit(r.Context(), name, f, registry.Inactive))
+	r.ok(r.writer.CreateUnit(r.Context(), name, f, record.Inactive))
 }
 
 // follow returns a function that waits for the next element. It returns the number of units, or the error.
@@ -353,14 +354,14 @@ func TestAllServersGiveTheSameProgressOfADrain(t *testing.T) {
 			publish := func(machine, active, result string) {
 				u, err := reg.Unit(ctx, "a.service")
 				state := unit.State{Hash: u.Hash, Load: "loaded", Active: active, Result: result, Since: time.Now()}
-				r.ok(errors.Join(err, reg.PublishState(ctx, registry.UnitState{Unit: u.Name, Machine: machine, State: state}, time.Hour)))
+				r.ok(errors.Join(err, reg.PublishState(ctx, record.UnitState{Unit: u.Name, Machine: machine, State: state}, time.Hour)))
 			}
 			for _, id := range []string{"m1", "m2"} {
-				_, err := reg.Join(ctx, registry.Machine{ID: id}, "x", time.Hour)
+				_, err := reg.Join(ctx, record.Machine{ID: id}, "x", time.Hour)
 				r.ok(err)
 			}
 			r.create("a.service", "")
-			r.ok(errors.Join(reg.SetDesiredState(ctx, "a.service", registry.Loaded), reg.Schedule(ctx, "a.service", "m1")))
+			r.ok(errors.Join(reg.SetDesiredState(ctx, "a.service", record.Loaded), reg.Schedule(ctx, "a.service", "m1")))
 			publish("m1", "inactive", "")
 			want(" ")
 			r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
@@ -372,18 +373,18 @@ func TestAllServersGiveTheSameProgressOfADrain(t *testing.T) {
 			r.ok(reg.RemoveState(ctx, "a.service", "m1"))
 			want("done ")
 
-			move := registry.Move{Units: []string{"a.service"}, Keeps: []string{"a.service"}, Cause: registry.MoveDrain, From: "m1", To: "m2", Phase: registry.MoveComplete}
-			r.ok(errors.Join(reg.AddMove(ctx, move), reg.SetDesiredState(ctx, "a.service", registry.Launched)))
+			move := record.Move{Units: []string{"a.service"}, Keeps: []string{"a.service"}, Cause: record.MoveDrain, From: "m1", To: "m2", Phase: record.MoveComplete}
+			r.ok(errors.Join(reg.AddMove(ctx, move), reg.SetDesiredState(ctx, "a.service", record.Launched)))
 			publish("m2", "failed", "exit-code")
 			want("running waiting for unit a.service, which has failed (exit-code)")
 			want("failed unit a.service has failed (exit-code) on m2") // by time alone
 			r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
 			want("done ") // a new request does not depend on the units of the last one
 
-			move.Phase, move.Message = registry.MoveFailed, "no such image"
+			move.Phase, move.Message = record.MoveFailed, "no such image"
 			r.ok(reg.AddMove(ctx, move))
 			want("failed drain of a.service from m1 to m2: failed: no such image")
-			move.Phase, move.Message = registry.MoveStarting, ""
+			move.Phase, move.Message = record.MoveStarting, ""
 			r.ok(reg.AddMove(ctx, move))
 			want("running waiting for the drain of a.service from m1 to m2: starting")
 		})
@@ -393,9 +394,9 @@ func TestAllServersGiveTheSameProgressOfADrain(t *testing.T) {
 func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 	withRig(t, func(r *rig) {
 		ctx := r.Context()
-		_, err := r.writer.Join(ctx, registry.Machine{ID: "0123", Facts: map[string]string{"hostname": "a"}}, "x", time.Hour)
+		_, err := r.writer.Join(ctx, record.Machine{ID: "0123", Facts: map[string]string{"hostname": "a"}}, "x", time.Hour)
 		r.ok(err)
-		_, err = r.writer.Join(ctx, registry.Machine{ID: "nameless"}, "x", time.Second)
+		_, err = r.writer.Join(ctx, record.Machine{ID: "nameless"}, "x", time.Second)
 		r.ok(err)
 		time.Sleep(time.Minute)
 		r.ok(r.client.SetMachineState(ctx, "0123", schedule.Cordoned))
@@ -405,11 +406,11 @@ func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 			err, r.client.SetMachineState(ctx, "a", schedule.Cordoned), r.client.SetMachineState(ctx, "a", schedule.Open),
 			r.client.SetMachineState(ctx, "..", schedule.Open), &api.Error{Code: 404, Message: "machine does not exist"},
 		} {
-			if !errors.Is(err, registry.ErrMachineNotFound) || errors.Is(err, registry.ErrUnitNotFound) {
+			if !errors.Is(err, record.ErrMachineNotFound) || errors.Is(err, registry.ErrUnitNotFound) {
 				t.Errorf("error %d: got %v, want only ErrMachineNotFound", i, err)
 			}
 		}
-		if _, err := r.client.Unit(ctx, "a.service"); !errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, registry.ErrMachineNotFound) {
+		if _, err := r.client.Unit(ctx, "a.service"); !errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, record.ErrMachineNotFound) {
 			t.Errorf("got %v, want only ErrUnitNotFound", err)
 		}
 	})
@@ -420,7 +421,7 @@ func TestTheOverviewOfAClientHasALayout(t *testing.T) {
 		r.create("db.service", "")
 		r.create("web.service", "[X-Fleet]\nMachineOf=db.service\n")
 		for _, name := range []string{"db.service", "web.service"} {
-			r.ok(r.client.SetDesiredState(r.Context(), name, registry.Launched))
+			r.ok(r.client.SetDesiredState(r.Context(), name, record.Launched))
 		}
 		o, err := r.client.Overview(r.Context())
 		r.ok(err)

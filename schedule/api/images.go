@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -51,7 +51,7 @@ func (c *Client) Images(ctx context.Context, name string) (unit.Images, error) {
 // does not change: to run the images, roll out the result of [unit.File.WithImages]. Without a machine, the
 // server chooses one. ClientConfig.Timeout does not apply.
 func (c *Client) PullImages(ctx context.Context, machineID string, u unit.Unit) (images unit.Images, _ error) {
-	body := NewUnit(u.Name, u.File, registry.Inactive)
+	body := NewUnit(u.Name, u.File, record.Inactive)
 	body.MachineID = machineID
 	resp, err := c.request(ctx, http.MethodPost, unitPath(u.Name)+"/images", nil, body)
 	if err != nil {

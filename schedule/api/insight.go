@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -42,7 +42,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) er
 	e.AddLayout(layout, u)
 	for _, m := range cluster.Machines {
 		if _, exists := layout.Names()[m.ID]; !exists { // an assumption has added it, and its ID is its name
-			e.Names[m.ID] = registry.NamedMachine{Name: m.ID}
+			e.Names[m.ID] = record.NamedMachine{Name: m.ID}
 		}
 	}
 	if query.Get("alt") != "text" && !strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {

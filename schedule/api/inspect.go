@@ -9,7 +9,7 @@ import (
 	"net/url"
 	"strconv"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -56,7 +56,7 @@ func (c *Client) ImageCheck(ctx context.Context, machineID string, u unit.Unit, 
 }
 
 func askAboutImage[T any](ctx context.Context, c *Client, machineID string, u unit.Unit, topic string, query url.Values) (result T, _ error) {
-	body := NewUnit(u.Name, u.File, registry.Inactive)
+	body := NewUnit(u.Name, u.File, record.Inactive)
 	body.MachineID = machineID
 	resp, err := c.request(ctx, http.MethodPost, unitPath(u.Name)+topic, query, body)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"net/url"
 	"strconv"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // ImageLoader hands images to the cluster. A [Client] is one.
@@ -28,7 +28,7 @@ type LoadImageOptions struct {
 
 // LoadResult is one name of an archive.
 type LoadResult struct {
-	registry.LoadedImage
+	record.LoadedImage
 	// Machines are the names of the machines that have the image now.
 	Machines []string `json:"machines"`
 	Warnings []string `json:"warnings,omitempty"`
@@ -41,7 +41,7 @@ const (
 )
 
 type loadedList struct {
-	Images []registry.LoadedImage `json:"images"`
+	Images []record.LoadedImage `json:"images"`
 }
 
 type loadResults struct {
@@ -63,7 +63,7 @@ func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageO
 }
 
 // LoadedImages is [registry.Registry.LoadedImages]. A server that is too old has none.
-func (c *Client) LoadedImages(ctx context.Context) ([]registry.LoadedImage, error) {
+func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error) {
 	list, err := get[loadedList](ctx, c, loadedPath, nil)
 	if isUnknownRoute(err) {
 		return nil, nil

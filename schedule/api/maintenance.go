@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // DrainState is the progress of a drain.
@@ -32,7 +32,7 @@ const recoveryTime = 2 * time.Minute
 
 // judgeDrain is the only rule for the end of a drain. It returns the status of a draining machine with Drain and
 // Reason. The units that must work are the Keeps of its moves, and the given ones.
-func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now time.Time) MachineStatus {
+func (s Status) judgeDrain(id string, keeps []string, names record.Names, now time.Time) MachineStatus {
 	m := s.Machines[id]
 	result := func(state DrainState, reason string) MachineStatus {
 		m.Drain, m.Reason = state, reason
@@ -45,9 +45,9 @@ func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now 
 		case !move.Maintains(id):
 		case !move.Finished():
 			return result(DrainRunning, "waiting for the "+move.Describe(names.Of))
-		case move.Phase == registry.MoveFailed:
+		case move.Phase == record.MoveFailed:
 			failures = append(failures, move.Describe(names.Of))
-		case move.Phase == registry.MoveComplete && move.Cause == registry.MoveDrain:
+		case move.Phase == record.MoveComplete && move.Cause == record.MoveDrain:
 			// Keeps may also name units of the group that were never on the machine.
 			keeps = append(keeps, slices.DeleteFunc(slices.Clone(move.Keeps), func(name string) bool { return !slices.Contains(move.Units, name) })...)
 		}
@@ -59,7 +59,7 @@ func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now 
 		case u.Global || u.DesiredState == "": // the engine skips an unreadable unit
 		case isHere && !slices.ContainsFunc(m.Blocked, func(e schedule.Explanation) bool { return e.Unit == name }):
 			return result(DrainRunning, "waiting for unit "+name+" to leave")
-		case u.Verdict.Kind == registry.Starting && u.Verdict.Machine == "": // a plan from before the drain may still put it here
+		case u.Verdict.Kind == record.Starting && u.Verdict.Machine == "": // a plan from before the drain may still put it here
 			return result(DrainRunning, "waiting for unit "+name+" to get a machine")
 		}
 	}
@@ -68,7 +68,7 @@ func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now 
 		u, exists := s.Units[name]
 		switch v := u.Verdict; {
 		case !exists || v.OK || slices.Contains(m.Units, name):
-		case failures == nil && (v.Kind == registry.Starting || v.Kind == registry.Unknown || now.Sub(v.Since) < recoveryTime):
+		case failures == nil && (v.Kind == record.Starting || v.Kind == record.Unknown || now.Sub(v.Since) < recoveryTime):
 			return result(DrainRunning, fmt.Sprintf("waiting for unit %s, which %s", name, v))
 		default:
 			failures = append(failures, "unit "+name+" "+v.On(names.Of(v.Machine)))
@@ -83,7 +83,7 @@ func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now 
 	return result(DrainDone, "")
 }
 
-func (s Status) judgeDrains(names registry.Names) {
+func (s Status) judgeDrains(names record.Names) {
 	for id, m := range s.Machines {
 		if m.isDraining() {
 			s.Machines[id] = s.judgeDrain(id, nil, names, time.Now())
@@ -92,7 +92,7 @@ func (s Status) judgeDrains(names registry.Names) {
 }
 
 func (m MachineStatus) isDraining() bool {
-	return m.State == registry.FormatMachineState(schedule.Draining)
+	return m.State == record.FormatMachineState(schedule.Draining)
 }
 
 // WaitForDrain waits until the drain of a machine has ended, and returns its last status even with an error. A
@@ -143,10 +143,10 @@ func (c *Client) awaitDrain(ctx context.Context, id string, before Status, delay
 // unrecorded returns the units that worked or were starting on a machine, and have left it without a move.
 func (s Status) unrecorded(id string, before Status) (names []string) {
 	for name, u := range before.Units {
-		hasMove := func(m registry.Move) bool {
-			return m.Maintains(id) && m.Phase != registry.MoveCancelled && slices.Contains(m.Units, name)
+		hasMove := func(m record.Move) bool {
+			return m.Maintains(id) && m.Phase != record.MoveCancelled && slices.Contains(m.Units, name)
 		}
-		mayWork := u.Verdict.OK || u.Verdict.Kind == registry.Starting || u.Verdict.Cause == registry.CauseOutdated
+		mayWork := u.Verdict.OK || u.Verdict.Kind == record.Starting || u.Verdict.Cause == record.CauseOutdated
 		worked := u.Verdict.Machine == id && !u.Global && mayWork
 		if worked && !slices.Contains(s.Machines[id].Units, name) && !slices.ContainsFunc(s.Moves, hasMove) {
 			names = append(names, name)
@@ -187,8 +187,8 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 			return "the machine is down"
 		}
 		for name, u := range s.Units { // the reboot would also interrupt the jobs that stay
-			isRunning := slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Machine == id && v.Cause == registry.CauseJob })
-			if isRunning && time.Since(begin) < registry.JobPatience {
+			isRunning := slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == id && v.Cause == record.CauseJob })
+			if isRunning && time.Since(begin) < record.JobPatience {
 				return "waiting for the job " + name
 			}
 		}
@@ -208,7 +208,7 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	if err != nil || m.Metadata[maintenanceKey] == "" {
 		return err
 	}
-	if m.State == registry.FormatMachineState(schedule.Draining) { // else an operator has changed it since
+	if m.State == record.FormatMachineState(schedule.Draining) { // else an operator has changed it since
 		if err := c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: m.Metadata[maintenanceKey]}, nil); err != nil {
 			return err
 		}
@@ -218,7 +218,7 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	_ = c.WaitForStatus(starting, 0, func(s Status) bool {
 		for _, u := range s.Units {
 			// The engine may be about to schedule a unit without a machine here.
-			if v := u.Verdict; !u.Global && (v.Kind == registry.Starting || v.Cause == registry.CauseJob) && (v.Machine == id || v.Machine == "") {
+			if v := u.Verdict; !u.Global && (v.Kind == record.Starting || v.Cause == record.CauseJob) && (v.Machine == id || v.Machine == "") {
 				return false
 			}
 		}
@@ -232,14 +232,14 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 }
 
 func (c *Client) bringBack(ctx context.Context, id string) error {
-	err := c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && !m.Finished() }, nil)
+	err := c.WaitForMoves(ctx, func(m record.Move) bool { return m.Maintains(id) && !m.Finished() }, nil)
 	if err == nil {
 		err = ignoreUnknownRoute(c.do(ctx, http.MethodPost, "moves", nil, moveRequest{Return: id}, nil))
 	}
 	if err != nil {
 		return err
 	}
-	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && m.Cause == registry.MoveReturn }, nil)
+	return c.WaitForMoves(ctx, func(m record.Move) bool { return m.Maintains(id) && m.Cause == record.MoveReturn }, nil)
 }
 
 func (c *Client) machine(ctx context.Context, id string) (Machine, error) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -19,13 +20,13 @@ type moveRequest struct {
 	Return  string      `json:"return,omitempty"`  // machine ID
 	Volume  *volumeMove `json:"volume,omitempty"`
 
-	Recovery *registry.Recovery `json:"recovery,omitempty"`
+	Recovery *record.Recovery `json:"recovery,omitempty"`
 }
 
 // moveList is the response to GET and POST /moves.
 type moveList struct {
-	Moves []registry.Move `json:"moves,omitempty"`
-	Batch string          `json:"batch,omitempty"`
+	Moves []record.Move `json:"moves,omitempty"`
+	Batch string        `json:"batch,omitempty"`
 }
 
 func (s *Server) listMoves(w http.ResponseWriter, r *http.Request, _ string) error {
@@ -43,9 +44,9 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 	switch {
 	case err != nil:
 	case request.Recovery != nil:
-		var m registry.Move
+		var m record.Move
 		m, err = s.reg.RequestRecovery(r.Context(), *request.Recovery)
-		list = moveList{[]registry.Move{m}, m.Batch}
+		list = moveList{[]record.Move{m}, m.Batch}
 		if !request.Recovery.DryRun {
 			err = s.record(r, err, "", fmt.Sprintf("asked for a %s of the volume %s", request.Recovery.Cause, request.Recovery.Volume))
 		}
@@ -53,7 +54,7 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 		list.Batch, err = s.reg.RequestVolumeMove(r.Context(), request.Volume.Name, request.Volume.From, request.Volume.To)
 		err = s.record(r, err, "", "asked to move the volume "+request.Volume.Name+" to "+s.machineName(r, request.Volume.To))
 	case request.Volume != nil || (request.Return == "") == (len(request.Restart) == 0):
-		err = &registry.InvalidError{Err: errors.New("set one of restart, return and volume")}
+		err = &record.InvalidError{Err: errors.New("set one of restart, return and volume")}
 	case request.Return != "":
 		err = s.record(r, s.reg.RequestReturn(r.Context(), request.Return), "", "asked for the return of the units of "+s.machineName(r, request.Return))
 	default:
@@ -66,7 +67,7 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 }
 
 // Moves returns the unfinished moves, and the last ones of the past day. An old server has none.
-func (c *Client) Moves(ctx context.Context) ([]registry.Move, error) {
+func (c *Client) Moves(ctx context.Context) ([]record.Move, error) {
 	list, err := get[moveList](ctx, c, "moves", nil)
 	return list.Moves, ignoreUnknownRoute(err)
 }
@@ -80,7 +81,7 @@ func (c *Client) Restart(ctx context.Context, names []string, report func(step s
 }
 
 // move sends a request, and waits for its moves. It returns the last record of them that it has seen.
-func (c *Client) move(ctx context.Context, request moveRequest, report func(step string)) (last registry.Move, err error) {
+func (c *Client) move(ctx context.Context, request moveRequest, report func(step string)) (last record.Move, err error) {
 	var list moveList
 	err = c.do(ctx, http.MethodPost, "moves", nil, request, &list)
 	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotImplemented || isUnknownRoute(err) {
@@ -92,7 +93,7 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 	if list.Batch == "" && len(list.Moves) > 0 { // a dry run
 		return list.Moves[0], nil
 	}
-	err = c.WaitForMoves(ctx, func(m registry.Move) bool {
+	err = c.WaitForMoves(ctx, func(m record.Move) bool {
 		if m.Batch == list.Batch {
 			last = m
 		}
@@ -104,7 +105,7 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 // WaitForMoves waits until the selected moves have ended. It calls report, unless that is nil, with each
 // phase that it sees. The error matches ErrMoveFailed if a move has failed, or if a restart or a rebalance
 // was cancelled. The failure of a recovery is only in the error.
-func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) bool, report func(step string)) (failed error) {
+func (c *Client) WaitForMoves(ctx context.Context, selected func(record.Move) bool, report func(step string)) (failed error) {
 	names, _ := c.Names(ctx) // without them, the texts have short IDs
 	reported := map[string]bool{}
 	var waiting string
@@ -115,7 +116,7 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) 
 				continue
 			}
 			text := m.Describe(names.Of)
-			isInError := m.IsRecovery() && m.Phase == registry.MoveFailed
+			isInError := m.IsRecovery() && m.Phase == record.MoveFailed
 			if report != nil && !reported[text] && !isInError {
 				reported[text] = true
 				report(text)
@@ -123,7 +124,7 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) 
 			switch {
 			case !m.Finished():
 				waiting = "waiting for the " + text
-			case m.Phase == registry.MoveFailed, m.Phase == registry.MoveCancelled && !m.Maintains(m.From) && !m.Maintains(m.To):
+			case m.Phase == record.MoveFailed, m.Phase == record.MoveCancelled && !m.Maintains(m.From) && !m.Maintains(m.To):
 				failed = errors.Join(failed, moveError(text))
 			}
 		}

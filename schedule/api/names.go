@@ -6,13 +6,13 @@ import (
 	"path"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // nameList is the response to GET /names.
 type nameList struct {
-	Names registry.Names `json:"names"`
+	Names record.Names `json:"names"`
 }
 
 func (s *Server) listNames(w http.ResponseWriter, r *http.Request, _ string) error {
@@ -21,12 +21,12 @@ func (s *Server) listNames(w http.ResponseWriter, r *http.Request, _ string) err
 }
 
 // Names returns the names of the machines. An old server knows no machines that are down.
-func (c *Client) Names(ctx context.Context) (registry.Names, error) {
+func (c *Client) Names(ctx context.Context) (record.Names, error) {
 	if list, err := get[nameList](ctx, c, "names", nil); !isUnknownRoute(err) {
 		return list.Names, err
 	}
 	machines, err := c.Machines(ctx)
-	return registry.NamesOf(convert(machines, Machine.Stored)), err
+	return record.NamesOf(convert(machines, Machine.Stored)), err
 }
 
 // MachineName returns the name of one machine, for a message. If the request fails, it returns the short ID.

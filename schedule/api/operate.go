@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -15,7 +16,7 @@ func (s *Server) getMachineState(w http.ResponseWriter, r *http.Request, id stri
 	status, err := s.readStatus(r.Context())
 	m, ok := status.Machines[id]
 	if err == nil && !ok {
-		err = registry.ErrMachineNotFound
+		err = record.ErrMachineNotFound
 	}
 	return send(w, m, err)
 }
@@ -25,7 +26,7 @@ func (s *Server) putMachineState(w http.ResponseWriter, r *http.Request, id stri
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
-	state, err := registry.ParseMachineState(body.State)
+	state, err := record.ParseMachineState(body.State)
 	if err != nil {
 		return err
 	}

@@ -5,29 +5,29 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
 )
 
 // Overview returns the machines and units with the verdicts of [Client.Status], for a [registry.Baseline].
 // It has no Notices, no Services and no texts in Problem. Moved has only moves to the current machine of a unit.
 // The Layout has the groups and the homes of the units, but knows no pins, rollouts and moves.
-func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
+func (c *Client) Overview(ctx context.Context) (status.Overview, error) {
 	volumes, err := c.Volumes(ctx)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return registry.Overview{}, err
+		return status.Overview{}, err
 	}
 	o, err := c.judgeStates(ctx, volumes)
 	if err != nil {
-		return registry.Overview{}, err
+		return status.Overview{}, err
 	}
 	moves, err := c.Moves(ctx)
 	if err != nil {
-		return registry.Overview{}, err
+		return status.Overview{}, err
 	}
-	status, err := c.Status(ctx)
-	all := registry.Overview{Machines: o.Machines, Layout: o.Layout, States: o.States, Moves: moves}
+	st, err := c.Status(ctx)
+	all := status.Overview{Machines: o.Machines, Layout: o.Layout, States: o.States, Moves: moves}
 	for _, u := range o.Units {
-		if s, ok := status.Units[u.Name]; ok {
+		if s, ok := st.Units[u.Name]; ok {
 			for i := range u.States {
 				u.States[i].Run.Known = true // the verdict of the server covers the run
 			}
@@ -36,7 +36,7 @@ func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
 					u.Moved = append(u.Moved, m)
 				}
 			}
-			all.Units = append(all.Units, registry.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
+			all.Units = append(all.Units, status.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
 		}
 	}
 	return all, err

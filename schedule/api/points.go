@@ -9,7 +9,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // backupListLimit is the time for which a request waits for the repository.
@@ -18,13 +18,13 @@ const backupListLimit = 20 * time.Second
 // BackupSource reads the repository of the backups.
 type BackupSource interface {
 	// Backups returns a point for each backup that a restore of the group may take.
-	Backups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error)
+	Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error)
 }
 
 // PointList has the recovery points of a volume group.
 type PointList struct {
 	// Points are sorted, newest first.
-	Points []registry.RecoveryPoint `json:"points"`
+	Points []record.RecoveryPoint `json:"points"`
 	// BackupError is the reason why Points has at most the last backup, or "".
 	BackupError string `json:"backupError,omitempty"`
 }
@@ -55,19 +55,19 @@ func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) er
 		return failure(http.StatusBadRequest, fmt.Sprintf("volume %s is in no pool of that machine and gets no backups, so it has no recovery points", volume))
 	}
 	var list PointList
-	var backups []registry.RecoveryPoint
+	var backups []record.RecoveryPoint
 	if l.Repository().Address != "" {
 		backups, err = s.readBackups(r.Context(), g)
 	}
 	if err != nil {
 		list.BackupError = err.Error()
 	}
-	list.Points = append([]registry.RecoveryPoint{}, l.RecoveryPoints(g, backups)...)
+	list.Points = append([]record.RecoveryPoint{}, l.RecoveryPoints(g, backups)...)
 	return sendJSON(w, http.StatusOK, list)
 }
 
 // readBackups returns nil only with an error.
-func (s *Server) readBackups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error) {
+func (s *Server) readBackups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error) {
 	if s.cfg.Backups == nil {
 		return nil, errors.New("this machine does not read the repository")
 	}
@@ -77,5 +77,5 @@ func (s *Server) readBackups(ctx context.Context, g registry.VolumeGroup) ([]reg
 	if err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)
 	}
-	return append([]registry.RecoveryPoint{}, all...), nil
+	return append([]record.RecoveryPoint{}, all...), nil
 }

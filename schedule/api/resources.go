@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,8 +22,8 @@ func (s *Server) listUnits(w http.ResponseWriter, r *http.Request, _ string) err
 	if err != nil {
 		return err
 	}
-	units, next, err := s.units.page(token, func() ([]registry.Unit, error) { return s.reg.Units(r.Context()) })
-	return send(w, unitPage{next, convert(units, func(u registry.Unit) Unit { return unitFor(r, u) })}, err)
+	units, next, err := s.units.page(token, func() ([]record.Unit, error) { return s.reg.Units(r.Context()) })
+	return send(w, unitPage{next, convert(units, func(u record.Unit) Unit { return unitFor(r, u) })}, err)
 }
 
 func (s *Server) getUnit(w http.ResponseWriter, r *http.Request, name string) error {
@@ -37,7 +38,7 @@ func (s *Server) deleteUnit(w http.ResponseWriter, r *http.Request, name string)
 	return sendResult(w, http.StatusNoContent, s.record(r, notFoundIfInvalid(s.reg.DestroyUnit(r.Context(), name)), name, "destroyed "+name))
 }
 
-func (s *Server) unit(r *http.Request, name string) (registry.Unit, error) {
+func (s *Server) unit(r *http.Request, name string) (record.Unit, error) {
 	u, err := s.reg.Unit(r.Context(), name)
 	return u, notFoundIfInvalid(err)
 }
@@ -45,7 +46,7 @@ func (s *Server) unit(r *http.Request, name string) (registry.Unit, error) {
 // notFoundIfInvalid turns the error for an invalid unit name into ErrUnitNotFound, as fleet
 // 1.0 does when it reads or destroys a unit.
 func notFoundIfInvalid(err error) error {
-	if _, ok := errors.AsType[*registry.InvalidError](err); ok {
+	if _, ok := errors.AsType[*record.InvalidError](err); ok {
 		return registry.ErrUnitNotFound
 	}
 	return err
@@ -70,9 +71,9 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 	}
 	hash := file.Hash()
 	old, err := s.reg.Unit(r.Context(), name)
-	newState := cmp.Or(body.DesiredState, old.DesiredState, registry.Inactive)
+	newState := cmp.Or(body.DesiredState, old.DesiredState, record.Inactive)
 	if body.DesiredState == "" && r.UserAgent() == oldFleetctl {
-		newState = registry.Inactive
+		newState = record.Inactive
 	}
 	switch {
 	case errors.Is(err, registry.ErrUnitNotFound) && len(body.Options) == 0:
@@ -109,9 +110,9 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 
 // canRollOut reports whether a rollout can replace the file of a unit. The unit must be
 // launched and stay launched, and the new file must not change the option Global.
-func canRollOut(old registry.Unit, desired registry.State, file *unit.File) bool {
+func canRollOut(old record.Unit, desired record.State, file *unit.File) bool {
 	o, _, err := unit.ParseOptions(old.Name, file)
-	return old.DesiredState == registry.Launched && desired == registry.Launched && err == nil && o.Global == old.Global()
+	return old.DesiredState == record.Launched && desired == record.Launched && err == nil && o.Global == old.Global()
 }
 
 const maxApplication = 255
@@ -130,7 +131,7 @@ func checkUnit(body Unit, name string) (*unit.File, error) {
 	}
 	file, err := body.File()
 	if err == nil && body.DesiredState != "" {
-		_, err = registry.ParseState(string(body.DesiredState))
+		_, err = record.ParseState(string(body.DesiredState))
 	}
 	return file, err
 }
@@ -150,17 +151,17 @@ func (s *Server) listStates(w http.ResponseWriter, r *http.Request, _ string) er
 
 // pageOfStates returns one page of the states, filtered by the unit and the machine in the
 // query. Filtered lists are short, so they are read again for each page.
-func (s *Server) pageOfStates(r *http.Request, query url.Values, token pageToken) ([]registry.UnitState, string, error) {
+func (s *Server) pageOfStates(r *http.Request, query url.Values, token pageToken) ([]record.UnitState, string, error) {
 	name, machine := query.Get("unitName"), query.Get("machineID")
 	if name == "" && machine == "" {
-		return s.states.page(token, func() ([]registry.UnitState, error) { return s.readStates(r.Context(), "") })
+		return s.states.page(token, func() ([]record.UnitState, error) { return s.readStates(r.Context(), "") })
 	}
 	states, err := s.unitStates(r, name)
 	if err != nil {
 		return nil, "", err
 	}
 	if machine != "" {
-		states = slices.DeleteFunc(states, func(state registry.UnitState) bool { return state.Machine != machine })
+		states = slices.DeleteFunc(states, func(state record.UnitState) bool { return state.Machine != machine })
 	}
 	states, next := pageOf(states, token)
 	return states, next, nil
@@ -178,9 +179,9 @@ func (s *Server) getState(w http.ResponseWriter, r *http.Request, name string) e
 
 // unitStates reads the states of a unit, or of all units if the name is empty. For an
 // invalid name it returns no states.
-func (s *Server) unitStates(r *http.Request, name string) ([]registry.UnitState, error) {
+func (s *Server) unitStates(r *http.Request, name string) ([]record.UnitState, error) {
 	states, err := s.readStates(r.Context(), name)
-	if _, ok := errors.AsType[*registry.InvalidError](err); ok {
+	if _, ok := errors.AsType[*record.InvalidError](err); ok {
 		return nil, nil
 	}
 	return states, err
@@ -191,7 +192,7 @@ func (s *Server) listMachines(w http.ResponseWriter, r *http.Request, _ string) 
 	if err != nil {
 		return err
 	}
-	machines, next, err := s.machines.page(token, func() ([]registry.Machine, error) { return s.reg.Machines(r.Context()) })
+	machines, next, err := s.machines.page(token, func() ([]record.Machine, error) { return s.reg.Machines(r.Context()) })
 	if r.URL.Query().Get("detail") == "true" {
 		return send(w, machinePage{convert(machines, machineDetailOf), next}, err)
 	}

@@ -7,11 +7,11 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type secretList struct {
-	Secrets []registry.SecretUse `json:"secrets,omitempty"`
+	Secrets []record.SecretUse `json:"secrets,omitempty"`
 }
 
 type secretValue struct {
@@ -24,8 +24,8 @@ func (c *Client) SetSecret(ctx context.Context, name string, value []byte) error
 }
 
 // CompareSecret tells whether a secret has a value, and changes nothing. It needs cluster level 6.
-func (c *Client) CompareSecret(ctx context.Context, name string, value []byte) (registry.SecretComparison, error) {
-	var result registry.SecretComparison
+func (c *Client) CompareSecret(ctx context.Context, name string, value []byte) (record.SecretComparison, error) {
+	var result record.SecretComparison
 	err := c.do(ctx, http.MethodPost, "secrets/"+url.PathEscape(name)+"/check", nil, secretValue{value}, &result)
 	return result, err
 }
@@ -36,7 +36,7 @@ func (c *Client) RemoveSecret(ctx context.Context, name string) error {
 }
 
 // Secrets lists the secrets, sorted by name.
-func (c *Client) Secrets(ctx context.Context) ([]registry.SecretUse, error) {
+func (c *Client) Secrets(ctx context.Context) ([]record.SecretUse, error) {
 	list, err := get[secretList](ctx, c, "secrets", nil)
 	return list.Secrets, err
 }
@@ -74,7 +74,7 @@ func (s *Server) setSecret(ctx context.Context, name string, value []byte) error
 	}
 	units, err := s.reg.Units(ctx)
 	for _, u := range units {
-		if u.DesiredState == registry.Loaded && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), name) {
+		if u.DesiredState == record.Loaded && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), name) {
 			err = errors.Join(err, s.reg.RequestStart(ctx, u.Name))
 		}
 	}

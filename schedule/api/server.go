@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -105,9 +106,9 @@ type Server struct {
 	created  time.Time
 	routes   map[string]methods // immutable
 	status   feed[[]byte]
-	units    pagedList[registry.Unit]
-	states   pagedList[registry.UnitState]
-	machines pagedList[registry.Machine]
+	units    pagedList[record.Unit]
+	states   pagedList[record.UnitState]
+	machines pagedList[record.Machine]
 }
 
 // NewServer returns a server. It does no I/O. If a field of cfg is invalid, the error names
@@ -367,13 +368,13 @@ func (s *Server) errorOf(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
-	switch invalid, isInvalid := errors.AsType[*registry.InvalidError](err); {
+	switch invalid, isInvalid := errors.AsType[*record.InvalidError](err); {
 	case isInvalid:
 		return failure(http.StatusBadRequest, invalid.Error())
 	case errors.Is(err, registry.ErrUnitNotFound):
 		return failure(http.StatusNotFound, registry.ErrUnitNotFound.Error())
-	case errors.Is(err, registry.ErrMachineNotFound):
-		return &Error{Code: http.StatusNotFound, Message: registry.ErrMachineNotFound.Error(), Reason: ReasonMachineNotFound}
+	case errors.Is(err, record.ErrMachineNotFound):
+		return &Error{Code: http.StatusNotFound, Message: record.ErrMachineNotFound.Error(), Reason: ReasonMachineNotFound}
 	case errors.Is(err, registry.ErrUnitExists):
 		return failure(http.StatusConflict, registry.ErrUnitExists.Error())
 	case errors.Is(err, registry.ErrRebalancePending), errors.Is(err, registry.ErrMoveChanged), errors.Is(err, backupround.ErrOff):

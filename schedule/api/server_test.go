@@ -21,6 +21,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -43,7 +44,7 @@ func TestTranscripts(t *testing.T) {
 			case "schedule":
 				err = reg.Schedule(ctx, arg(0), arg(1))
 			case "running":
-				s := registry.UnitState{Unit: arg(0), Machine: arg(1), State: unit.State{
+				s := record.UnitState{Unit: arg(0), Machine: arg(1), State: unit.State{
 					Name: arg(0), Hash: unit.Hash{1, 2, 3}, Load: "loaded", Active: "active", Sub: "running", MainPID: 7, Result: "success",
 					Since: time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC),
 				}}
@@ -51,7 +52,7 @@ func TestTranscripts(t *testing.T) {
 					err = reg.SetLaunched(ctx, arg(0), arg(1), time.Hour)
 				}
 			case "join":
-				m := registry.Machine{ID: arg(0), Metadata: map[string]string{"disk": "ssd"}, PublicIP: netip.MustParseAddr("172.18.1.1")}
+				m := record.Machine{ID: arg(0), Metadata: map[string]string{"disk": "ssd"}, PublicIP: netip.MustParseAddr("172.18.1.1")}
 				_, err = reg.Join(ctx, m, "x", time.Hour)
 			default:
 				t.Fatalf("unknown command %q", d.Cmd)
@@ -200,7 +201,7 @@ func TestPagesOfAListFitTogether(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range []string{"b", "c", "d", "e"} {
-			if err := reg.CreateUnit(t.Context(), name+".service", f, registry.Inactive); err != nil {
+			if err := reg.CreateUnit(t.Context(), name+".service", f, record.Inactive); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -216,7 +217,7 @@ func TestPagesOfAListFitTogether(t *testing.T) {
 			t.Errorf("undisturbed: got %s, want bcde", got)
 		}
 		first := names("")
-		if err := reg.CreateUnit(t.Context(), "a.service", f, registry.Inactive); err != nil {
+		if err := reg.CreateUnit(t.Context(), "a.service", f, record.Inactive); err != nil {
 			t.Fatal(err)
 		}
 		if got := first + names(second); got != "bcde" {
@@ -266,12 +267,12 @@ func FuzzServerAnswersAnyRequest(f *testing.F) {
 func TestNewOptionsWithoutADesiredStateKeepTheState(t *testing.T) {
 	for _, c := range []struct {
 		userAgent    string
-		before, want registry.State
+		before, want record.State
 	}{
-		{"curl/8", registry.Inactive, registry.Inactive},
-		{"curl/8", registry.Loaded, registry.Loaded},
-		{"curl/8", registry.Launched, registry.Launched},
-		{"google-api-go-client/0.5", registry.Launched, registry.Inactive}, // fleetctl 1.0 waits for this
+		{"curl/8", record.Inactive, record.Inactive},
+		{"curl/8", record.Loaded, record.Loaded},
+		{"curl/8", record.Launched, record.Launched},
+		{"google-api-go-client/0.5", record.Launched, record.Inactive}, // fleetctl 1.0 waits for this
 	} {
 		reg := registry.New(openStore(t), registry.Config{})
 		old, _ := hello("a.service").File()

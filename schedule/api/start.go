@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // RequestStart starts a launched unit where it has stopped or failed. An old server ignores it.
@@ -17,7 +17,7 @@ func (c *Client) RequestStart(ctx context.Context, name string) error {
 func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name string) error {
 	states, _ := s.reg.States(r.Context(), name) // without them, the request counts as a change
 	err := notFoundIfInvalid(s.reg.RequestStart(r.Context(), name))
-	if len(states) == 0 || slices.ContainsFunc(states, func(u registry.UnitState) bool { return !u.State.IsActive() }) {
+	if len(states) == 0 || slices.ContainsFunc(states, func(u record.UnitState) bool { return !u.State.IsActive() }) {
 		err = s.record(r, err, name, "started "+name+" again")
 	}
 	return sendResult(w, http.StatusAccepted, err)

@@ -7,8 +7,10 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +18,7 @@ import (
 type Status struct {
 	Units map[string]UnitStatus `json:"units"` // by name, without templates
 	// Parted are the ties that do not hold.
-	Parted []registry.Tie `json:"parted,omitempty"`
+	Parted []record.Tie `json:"parted,omitempty"`
 	// Level is the level of the cluster, see [unit.CheckLevel].
 	Level int `json:"level"`
 	// GuardsData is the result of [registry.Registry.GuardsData].
@@ -27,7 +29,7 @@ type Status struct {
 	Machines map[string]MachineStatus `json:"machines,omitempty"` // the registered ones, by ID
 	// States are the states of fleet 1.0 by unit. A destroyed unit has one until it has stopped.
 	States   map[string][]UnitState `json:"states,omitempty"`
-	Moves    []registry.Move        `json:"moves,omitempty"`    // see [Client.Moves]
+	Moves    []record.Move          `json:"moves,omitempty"`    // see [Client.Moves]
 	Rollouts []Rollout              `json:"rollouts,omitempty"` // see [Client.Rollouts]
 	// Rebalancing is true while a rebalance request waits for the engine.
 	Rebalancing bool `json:"rebalancing,omitempty"`
@@ -35,21 +37,21 @@ type Status struct {
 
 // UnitStatus has the verdicts on a unit. See [registry.UnitSummary].
 type UnitStatus struct {
-	DesiredState registry.State     `json:"desiredState"`
-	Hash         string             `json:"hash"`
-	Global       bool               `json:"global,omitempty"`
-	Verdict      registry.Verdict   `json:"verdict"`
-	Verdicts     []registry.Verdict `json:"verdicts"`
+	DesiredState record.State     `json:"desiredState"`
+	Hash         string           `json:"hash"`
+	Global       bool             `json:"global,omitempty"`
+	Verdict      record.Verdict   `json:"verdict"`
+	Verdicts     []record.Verdict `json:"verdicts"`
 	// LastRun is set for a job or a Persistent= timer that has run, unless it is global.
-	LastRun registry.JobRun `json:"lastRun,omitzero"`
+	LastRun record.JobRun `json:"lastRun,omitzero"`
 	// ActualState is empty for a global unit.
-	ActualState registry.State `json:"currentState,omitempty"`
+	ActualState record.State `json:"currentState,omitempty"`
 	// NoStandby is [registry.UnitSummary.NoStandby].
 	NoStandby string `json:"noStandby,omitempty"`
 }
 
 // statusOf returns what follows from an overview alone.
-func statusOf(o registry.Overview) Status {
+func statusOf(o status.Overview) Status {
 	s := Status{Units: map[string]UnitStatus{}, Machines: map[string]MachineStatus{}, States: map[string][]UnitState{}, Moves: o.Moves}
 	for _, u := range o.Units {
 		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.ActualState, u.NoStandby}
@@ -58,27 +60,27 @@ func statusOf(o registry.Overview) Status {
 		}
 	}
 	for _, m := range o.Machines {
-		s.Machines[m.ID] = MachineStatus{State: registry.FormatMachineState(m.State), Units: o.Layout.UnitsOn(m.ID)}
+		s.Machines[m.ID] = MachineStatus{State: record.FormatMachineState(m.State), Units: o.Layout.UnitsOn(m.ID)}
 	}
 	for _, state := range o.States {
 		s.States[state.Unit] = append(s.States[state.Unit], stateOf(state))
 	}
-	s.Parted = slices.DeleteFunc(o.Layout.Ties, func(t registry.Tie) bool { return t.State == registry.TieHolds })
+	s.Parted = slices.DeleteFunc(o.Layout.Ties, func(t record.Tie) bool { return t.State == record.TieHolds })
 	return s
 }
 
 // statusOf returns the whole status.
-func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Status, error) {
+func (s *Server) statusOf(o status.Overview, level int, rebalancing bool) (Status, error) {
 	status := statusOf(o)
 	status.Level, status.Rebalancing = level, rebalancing
 	status.GuardsData = s.reg.GuardsData(level)
-	if !slices.ContainsFunc(o.Machines, func(m registry.Machine) bool { return m.State == schedule.Draining }) {
+	if !slices.ContainsFunc(o.Machines, func(m record.Machine) bool { return m.State == schedule.Draining }) {
 		return status, nil
 	}
 	plan, err := schedule.Compute(o.Layout.Cluster(), s.cfg.Schedule)
 	drains := o.Layout.GroupDrains()
 	for _, e := range plan.Blocked {
-		hasCopies := slices.ContainsFunc(drains, func(m registry.Move) bool { return slices.Contains(m.Units, e.Unit) })
+		hasCopies := slices.ContainsFunc(drains, func(m record.Move) bool { return slices.Contains(m.Units, e.Unit) })
 		if m, ok := status.Machines[e.Placed]; ok && !o.Layout.IsTravelling(e.Unit) && !hasCopies {
 			m.Blocked = append(m.Blocked, e)
 			status.Machines[e.Placed] = m
@@ -103,7 +105,7 @@ func (s *Server) findOutdated(ctx context.Context) (outdated.Machines, error) {
 }
 
 // readStates is like [registry.Registry.States], and marks the outdated ones.
-func (s *Server) readStates(ctx context.Context, name string) ([]registry.UnitState, error) {
+func (s *Server) readStates(ctx context.Context, name string) ([]record.UnitState, error) {
 	doubted, err := s.findOutdated(ctx)
 	if err != nil {
 		return nil, err
@@ -166,7 +168,7 @@ func (c *Client) collectStatus(ctx context.Context) (Status, error) {
 		if m.isDraining() {
 			s.Machines[id], err = c.MachineStatus(ctx, id)
 		}
-		if errors.Is(err, registry.ErrMachineNotFound) {
+		if errors.Is(err, record.ErrMachineNotFound) {
 			return c.collectStatus(ctx) // it has just gone
 		} else if err != nil {
 			return Status{}, err
@@ -189,7 +191,7 @@ func (c *Client) collectStatus(ctx context.Context) (Status, error) {
 }
 
 // judgeStates builds an overview from the routes of fleet 1.0.
-func (c *Client) judgeStates(ctx context.Context, volumes []registry.Volume) (registry.Overview, error) {
+func (c *Client) judgeStates(ctx context.Context, volumes []record.Volume) (status.Overview, error) {
 	var errs [3]error
 	var units []Unit
 	var machines []Machine
@@ -197,21 +199,21 @@ func (c *Client) judgeStates(ctx context.Context, volumes []registry.Volume) (re
 	units, errs[0] = c.Units(ctx)
 	machines, errs[1] = c.Machines(ctx)
 	states, errs[2] = c.States(ctx, "")
-	var published []registry.UnitState
+	var published []record.UnitState
 	for _, s := range states {
 		state := unit.State{Load: s.SystemdLoadState, Active: s.SystemdActiveState, Sub: s.SystemdSubState, Error: s.Error, Result: s.Result}
 		if state.Hash, _ = unit.ParseHash(s.Hash); s.Since != nil { // a bad hash matches no file
 			state.Since = *s.Since
 		}
-		published = append(published, registry.UnitState{Unit: s.Name, Machine: s.MachineID, State: state, Health: s.Health})
+		published = append(published, record.UnitState{Unit: s.Name, Machine: s.MachineID, State: state, Health: s.Health})
 	}
-	var known []registry.Unit
+	var known []record.Unit
 	for _, u := range units {
 		if stored, err := u.Stored(); err == nil { // the server lists only valid units
 			known = append(known, stored)
 		}
 	}
-	return registry.NewLayout(known, convert(machines, Machine.Stored), volumes).Overview(published), errors.Join(errs[:]...)
+	return status.New(layout.New(known, convert(machines, Machine.Stored), volumes), published), errors.Join(errs[:]...)
 }
 
 // isUnknownRoute reports whether the server lacks a route. A 404 for a missing unit has a message.

@@ -9,17 +9,17 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type volumeList struct {
-	Volumes []registry.Volume     `json:"volumes,omitempty"`
-	Groups  registry.VolumeGroups `json:"groups,omitempty"`
+	Volumes []record.Volume     `json:"volumes,omitempty"`
+	Groups  record.VolumeGroups `json:"groups,omitempty"`
 }
 
 // Volumes lists the records of volumes, including forgotten ones. If the server is too old to have
 // them, the error matches [errors.ErrUnsupported].
-func (c *Client) Volumes(ctx context.Context) ([]registry.Volume, error) {
+func (c *Client) Volumes(ctx context.Context) ([]record.Volume, error) {
 	list, err := get[volumeList](ctx, c, "volumes", nil)
 	if isUnknownRoute(err) {
 		err = fmt.Errorf("the server keeps no records of volumes, upgrade it: %w", errors.ErrUnsupported)
@@ -28,7 +28,7 @@ func (c *Client) Volumes(ctx context.Context) ([]registry.Volume, error) {
 }
 
 // VolumeGroups lists the records of the volumes in a pool. An old server has none.
-func (c *Client) VolumeGroups(ctx context.Context) (registry.VolumeGroups, error) {
+func (c *Client) VolumeGroups(ctx context.Context) (record.VolumeGroups, error) {
 	list, err := get[volumeList](ctx, c, "volumes", nil)
 	return list.Groups, ignoreUnknownRoute(err)
 }
@@ -42,7 +42,7 @@ func (c *Client) ForgetKept(ctx context.Context, name string) error {
 // the units work. The cluster goes on if ctx ends. The errors are those of Restart.
 //
 // It accepts all risks. A dry run returns them in Move.Risks, also from an old server. Recover of package deploy asks first.
-func (c *Client) RecoverVolume(ctx context.Context, q registry.Recovery, report func(step string)) (registry.Move, error) {
+func (c *Client) RecoverVolume(ctx context.Context, q record.Recovery, report func(step string)) (record.Move, error) {
 	m, err := c.move(ctx, moveRequest{Recovery: &q}, report)
 	if err == nil && q.DryRun && m.Risks == nil {
 		m.Risks, err = c.findRisks(ctx, m)
@@ -51,13 +51,13 @@ func (c *Client) RecoverVolume(ctx context.Context, q registry.Recovery, report 
 }
 
 // findRisks does the work of a server that is too old to name the risks of a recovery.
-func (c *Client) findRisks(ctx context.Context, m registry.Move) ([]registry.Risk, error) {
+func (c *Client) findRisks(ctx context.Context, m record.Move) ([]record.Risk, error) {
 	list, errList := get[volumeList](ctx, c, "volumes", nil)
 	status, errStatus := c.Status(ctx)
 	if err := cmp.Or(errList, errStatus); err != nil {
 		return nil, fmt.Errorf("find the risks of the %s: %w", m.Cause, err)
 	}
-	return registry.RecoveryRisks(m, list.Groups, list.Volumes, func(id string) bool {
+	return record.RecoveryRisks(m, list.Groups, list.Volumes, func(id string) bool {
 		_, isUp := status.Machines[id]
 		return isUp
 	}), nil
@@ -73,7 +73,7 @@ type volumeMove struct {
 	From string `json:"from"`
 	To   string `json:"to"`
 	// User is set in place of From for a volume without a record.
-	User registry.VolumeUser `json:"user,omitzero"`
+	User record.VolumeUser `json:"user,omitzero"`
 }
 
 // AcceptVolume declares the files of a machine to be the data of a volume. See [registry.Registry.AcceptVolume].
@@ -82,7 +82,7 @@ func (c *Client) AcceptVolume(ctx context.Context, name, from, to string) error 
 }
 
 // AdoptVolume records that a machine has the data of a new volume. See [registry.Registry.AdoptVolume].
-func (c *Client) AdoptVolume(ctx context.Context, name, machineID string, user registry.VolumeUser) error {
+func (c *Client) AdoptVolume(ctx context.Context, name, machineID string, user record.VolumeUser) error {
 	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, To: machineID, User: user}, nil)
 }
 
@@ -97,13 +97,13 @@ func (c *Client) MoveVolume(ctx context.Context, name, from, to string, report f
 // RunVolumeMove is like MoveVolume, and also returns the record of the move as it has last seen it. A
 // later move of the volume replaces the record, so its phase may be an early one. The result is the zero
 // Move if nothing had to move, or if the record was replaced before the first look.
-func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, report func(step string)) (registry.Move, error) {
+func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, report func(step string)) (record.Move, error) {
 	m, err := c.move(ctx, moveRequest{Volume: &volumeMove{Name: name, From: from, To: to}}, report)
 	if err != nil {
 		return m, err
 	}
 	all, err := c.Volumes(ctx)
-	if err == nil && !slices.ContainsFunc(all, func(v registry.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
+	if err == nil && !slices.ContainsFunc(all, func(v record.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
 		return m, moveError(fmt.Sprintf("volume %s is not on machine %s", name, c.MachineName(ctx, to)))
 	}
 	return m, err
@@ -114,7 +114,7 @@ func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, repor
 func (c *Client) VolumeAdvice(ctx context.Context, machineID string, units []string) string {
 	all, _ := c.Volumes(ctx) // the advice only adds to another error
 	for _, v := range all {
-		if v.Machine == machineID && slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return !u.Free && slices.Contains(units, u.Unit) }) {
+		if v.Machine == machineID && slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return !u.Free && slices.Contains(units, u.Unit) }) {
 			return fmt.Sprintf("To move units with their data, run: fleetctl volume move %s MACHINE", v.Name)
 		}
 	}
@@ -123,7 +123,7 @@ func (c *Client) VolumeAdvice(ctx context.Context, machineID string, units []str
 
 func (s *Server) listVolumes(w http.ResponseWriter, r *http.Request, _ string) error {
 	all, err := s.reg.Volumes(r.Context())
-	var names registry.Names
+	var names record.Names
 	if err == nil && len(all) > 0 {
 		names, err = s.reg.Names(r.Context())
 	}

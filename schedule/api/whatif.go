@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // resolveMachines replaces the names and ID prefixes in assumptions by IDs, which every server knows.
@@ -28,7 +28,7 @@ func (c *Client) resolveMachines(ctx context.Context, assumptions []string) (res
 		}
 		if len(words) > 1 && words[1] != "active" && words[1] != "inactive" {
 			switch id, err := names.Find(words[i]); {
-			case errors.Is(err, registry.ErrMachineNotFound): // it may be a new machine of an earlier assumption
+			case errors.Is(err, record.ErrMachineNotFound): // it may be a new machine of an earlier assumption
 			case err != nil:
 				return nil, err
 			case slices.ContainsFunc(resolved, func(earlier string) bool { return strings.HasPrefix(earlier, words[i]+" like ") }):
@@ -53,7 +53,7 @@ func (c *Client) resolveMachines(ctx context.Context, assumptions []string) (res
 //
 // It does not modify the metadata maps of the machines, because other clusters can share
 // them.
-func assume(c *schedule.Cluster, names registry.Names, assumption string) error {
+func assume(c *schedule.Cluster, names record.Names, assumption string) error {
 	words := strings.Fields(assumption)
 	if len(words) == 3 && words[1] == "like" {
 		return addMachine(c, words[0], words[2])
@@ -96,7 +96,7 @@ func changeMachine(c *schedule.Cluster, i int, name, change string) error {
 		return nil
 	}
 	var err error
-	m.State, err = registry.ParseMachineState(change)
+	m.State, err = record.ParseMachineState(change)
 	if err != nil {
 		return fmt.Errorf("invalid assumption %q for machine %s: expect open, cordoned, draining, lost or KEY=VALUE", change, name)
 	}

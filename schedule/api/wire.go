@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,8 +18,8 @@ import (
 // Unit is a unit of the cluster.
 type Unit struct {
 	// ActualState is the state on the unit's machine. Empty for a global unit.
-	ActualState  registry.State `json:"currentState,omitempty"`
-	DesiredState registry.State `json:"desiredState,omitempty"`
+	ActualState  record.State `json:"currentState,omitempty"`
+	DesiredState record.State `json:"desiredState,omitempty"`
 	// MachineID is the machine that the unit is scheduled to. It is empty if the unit
 	// is not scheduled, and for a global unit.
 	MachineID string   `json:"machineID,omitempty"`
@@ -54,14 +55,14 @@ func (u Unit) IsGlobal() bool {
 }
 
 // NewUnit returns the unit for a request that stores a file.
-func NewUnit(name string, f *unit.File, desired registry.State) Unit {
+func NewUnit(name string, f *unit.File, desired record.State) Unit {
 	return Unit{Name: name, DesiredState: desired, Options: optionsOf(f)}
 }
 
 // Stored returns the unit as the registry has it, as far as the API tells.
-func (u Unit) Stored() (registry.Unit, error) {
-	stored := registry.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID, Application: u.Application}
-	if u.ActualState == registry.Launched {
+func (u Unit) Stored() (record.Unit, error) {
+	stored := record.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID, Application: u.Application}
+	if u.ActualState == record.Launched {
 		stored.LaunchedOn = u.MachineID
 	}
 	f, err := u.File()
@@ -86,7 +87,7 @@ func convert[From, To any](list []From, to func(From) To) (all []To) {
 	return all
 }
 
-func unitOf(u registry.Unit) Unit {
+func unitOf(u record.Unit) Unit {
 	return Unit{
 		ActualState:  u.ActualState,
 		DesiredState: u.DesiredState,
@@ -118,7 +119,7 @@ type UnitState struct {
 }
 
 // stateOf returns a state with the fields of fleet 1.0.
-func stateOf(s registry.UnitState) UnitState {
+func stateOf(s record.UnitState) UnitState {
 	s = confirmed(s)
 	return UnitState{
 		Hash:               s.State.Hash.String(),
@@ -131,7 +132,7 @@ func stateOf(s registry.UnitState) UnitState {
 }
 
 // detailOf returns a state with all fields.
-func detailOf(s registry.UnitState) UnitState {
+func detailOf(s record.UnitState) UnitState {
 	d := stateOf(s)
 	s = confirmed(s)
 	d.Error, d.Health, d.MainPID, d.Result = s.State.Error, s.Health, s.State.MainPID, s.State.Result
@@ -142,7 +143,7 @@ func detailOf(s registry.UnitState) UnitState {
 }
 
 // confirmed returns the part of a state that still holds. An outdated failure stays, as in [registry.Judge].
-func confirmed(s registry.UnitState) registry.UnitState {
+func confirmed(s record.UnitState) record.UnitState {
 	hasFailed := s.State.Active == "failed" || s.State.Load == "error"
 	if s.Outdated == "" || hasFailed {
 		return s
@@ -151,8 +152,8 @@ func confirmed(s registry.UnitState) registry.UnitState {
 	s.State = unit.State{
 		Hash:   s.State.Hash,
 		Load:   s.State.Load,
-		Active: string(registry.Unknown),
-		Sub:    string(registry.Unknown),
+		Active: string(record.Unknown),
+		Sub:    string(record.Unknown),
 		Error:  "it " + s.Outdated,
 	}
 	return s
@@ -160,8 +161,8 @@ func confirmed(s registry.UnitState) registry.UnitState {
 
 // Rollout is the replacement of the file of a launched unit.
 type Rollout struct {
-	Unit  string                `json:"unit"`
-	State registry.RolloutState `json:"state"`
+	Unit  string              `json:"unit"`
+	State record.RolloutState `json:"state"`
 	// Hash and PreviousHash are the hashes of the new and the old file.
 	Hash         string `json:"hash"`
 	PreviousHash string `json:"previousHash"`
@@ -179,10 +180,10 @@ type Rollout struct {
 // Unfinished reports whether the rollout is in progress: the unit waits for its new file, or
 // has not yet run long enough with it.
 func (r Rollout) Unfinished() bool {
-	return r.State == registry.RolloutPending || r.State == registry.RolloutUpdating
+	return r.State == record.RolloutPending || r.State == record.RolloutUpdating
 }
 
-func rolloutOf(r registry.Rollout) Rollout {
+func rolloutOf(r record.Rollout) Rollout {
 	out := Rollout{
 		Unit: r.Unit, State: r.State, Hash: r.New.String(), PreviousHash: r.Old.String(),
 		Message: r.Message, MachineID: r.Machine, Journal: r.Journal,
@@ -219,19 +220,19 @@ type Capacity struct {
 }
 
 // Stored returns the machine as the registry has it, as far as the API tells.
-func (m Machine) Stored() registry.Machine {
-	stored := registry.Machine{ID: m.ID, Metadata: m.Metadata, Facts: m.Facts}
-	stored.State, _ = registry.ParseMachineState(m.State) // an unknown state is Open
-	stored.PublicIP, _ = netip.ParseAddr(m.PrimaryIP)     // an invalid address is unknown
+func (m Machine) Stored() record.Machine {
+	stored := record.Machine{ID: m.ID, Metadata: m.Metadata, Facts: m.Facts}
+	stored.State, _ = record.ParseMachineState(m.State) // an unknown state is Open
+	stored.PublicIP, _ = netip.ParseAddr(m.PrimaryIP)   // an invalid address is unknown
 	if c := m.Capacity; c != nil {
 		stored.Capacity = &schedule.Resources{CPU: c.MilliCPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
 	}
 	return stored
 }
 
-func machineDetailOf(m registry.Machine) Machine {
+func machineDetailOf(m record.Machine) Machine {
 	out := machineOf(m)
-	out.State, out.Facts = registry.FormatMachineState(m.State), m.Facts
+	out.State, out.Facts = record.FormatMachineState(m.State), m.Facts
 	if c := m.Capacity; c != nil {
 		out.Capacity = &Capacity{MilliCPU: c.CPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
 	}
@@ -286,7 +287,7 @@ type rebalanceStatus struct {
 	Steps   []Step `json:"steps,omitempty"`   // expected moves
 }
 
-func machineOf(m registry.Machine) Machine {
+func machineOf(m record.Machine) Machine {
 	out := Machine{ID: m.ID, Metadata: m.Metadata}
 	if m.PublicIP.IsValid() {
 		out.PrimaryIP = m.PublicIP.String()
@@ -372,8 +373,8 @@ func (e *Error) Error() string {
 // Is makes an error with code 404 match registry.ErrMachineNotFound if it is about a machine, and
 // registry.ErrUnitNotFound otherwise.
 func (e *Error) Is(target error) bool {
-	if e.Reason == ReasonMachineNotFound || e.Message == registry.ErrMachineNotFound.Error() { // an old server sends no reason
-		return target == registry.ErrMachineNotFound
+	if e.Reason == ReasonMachineNotFound || e.Message == record.ErrMachineNotFound.Error() { // an old server sends no reason
+		return target == record.ErrMachineNotFound
 	}
 	return target == registry.ErrUnitNotFound && e.Code == http.StatusNotFound
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const secretKey = "a key with enough characters"
@@ -119,7 +119,7 @@ func TestAConfirmedStopHoldsInABootAlone(t *testing.T) {
 		for _, id := range []string{"m1", "m2", "m3"} {
 			w.startDaemon(id, false)
 		}
-		w.ok(w.reg.AddMove(w.Context(), registry.Move{Units: []string{"pin.service"}, Cause: registry.MoveDrain, From: "m1", To: "m2", Phase: registry.MoveStopping}))
+		w.ok(w.reg.AddMove(w.Context(), record.Move{Units: []string{"pin.service"}, Cause: record.MoveDrain, From: "m1", To: "m2", Phase: record.MoveStopping}))
 		time.Sleep(5 * time.Second)
 		moves, err := w.reg.Moves(w.Context())
 		w.ok(err)

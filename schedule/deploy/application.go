@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -104,7 +104,7 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 
 // newVolume is the record of data that a unit is about to mount.
 type newVolume struct {
-	registry.Volume
+	record.Volume
 	source    string
 	isImplied bool // only the name of the unit leads to the data
 }

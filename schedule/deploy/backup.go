@@ -3,7 +3,7 @@ package deploy
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -11,7 +11,7 @@ import (
 
 // poolOwnData lets the own volumes of a unit enter the pool. It does not wait for backups to be on: by then a
 // database is running, and could enter only with a stop.
-func poolOwnData(next, stored registry.Unit) safeDefault {
+func poolOwnData(next, stored record.Unit) safeDefault {
 	o := next.Options
 	isOwn := func(v unit.Volume) bool { return !next.Profile.IsOutside(v.Name) && !o.LeavesOut(v.Name) }
 	hasData := slices.ContainsFunc(writtenVolumes(next), isOwn)
@@ -36,8 +36,8 @@ func poolOwnData(next, stored registry.Unit) safeDefault {
 
 // saveNewFolders includes the outside folders of a unit in the backups. It leaves the choice to the user if the
 // stored unit has such a folder without backups, so that no upgrade uploads it.
-func saveNewFolders(next, stored registry.Unit) safeDefault {
-	hasFolder := func(u registry.Unit) bool {
+func saveNewFolders(next, stored record.Unit) safeDefault {
+	hasFolder := func(u record.Unit) bool {
 		return slices.ContainsFunc(writtenVolumes(u), func(v unit.Volume) bool {
 			return u.Profile.IsOutside(v.Name) && !unit.IsSystemFolder(v.Name) && !u.Options.LeavesOut(v.Name)
 		})
@@ -52,7 +52,7 @@ func saveNewFolders(next, stored registry.Unit) safeDefault {
 	return safeDefault{value: unit.BackupAll, needsGuard: true}
 }
 
-func writtenVolumes(u registry.Unit) (all []unit.Volume) {
+func writtenVolumes(u record.Unit) (all []unit.Volume) {
 	for _, v := range u.Profile.WithState().Volumes {
 		if !v.ReadOnly {
 			all = append(all, v)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // savedRows returns the number of rows in each backup of the group.
@@ -77,7 +77,7 @@ func (p *pools) lastBackup() (last savedBackup) {
 	return last
 }
 
-func (p *pools) changeRepository(change func(*registry.Repository)) {
+func (p *pools) changeRepository(change func(*record.Repository)) {
 	p.ok(p.reg.UpdateRepository(p.Context(), change))
 }
 
@@ -124,12 +124,12 @@ func TestOnlyTheSequelOfAGoodBackupSkipsFiles(t *testing.T) {
 				p.locked(func() { p.garbles = false })
 				wantNext(false, "a failed test")
 
-				p.changeRepository(func(r *registry.Repository) { r.Address = "elsewhere" })
+				p.changeRepository(func(r *record.Repository) { r.Address = "elsewhere" })
 				wantNext(false, "a change of the repository")
 				p.startDaemon(p.lastBackup().machine, true)
 				time.Sleep(time.Minute)
 				wantNext(false, "a restart")
-				p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Partial: true}))
+				p.ok(p.recover(record.MoveRestore, record.RestoreOptions{Partial: true}))
 				time.Sleep(time.Minute)
 				wantNext(false, "a restore")
 			})
@@ -153,7 +153,7 @@ func TestABadFileCostsOnlyItself(t *testing.T) {
 		p.want(len(p.savedRows())-count, "1") // the failed test ends no hourly backup
 
 		p.locked(func() { p.disks["m1"].hasBadBlock = false })
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), `.*the backup lacks "rows/table". Nothing has changed.* --partial.* --at `+whole)
+		p.want(p.recover(record.MoveRestore, record.RestoreOptions{}), `.*the backup lacks "rows/table". Nothing has changed.* --partial.* --at `+whole)
 		p.want(p.liveRows(), `\[2\]`)
 		p.ok(p.client.BackupNow(p.limited(), nil))
 		p.want(p.notices(), `\[\]`)
@@ -188,13 +188,13 @@ func TestARestoreNamesWhatTheRepositoryHasLost(t *testing.T) {
 		p.enableBackups()
 		p.want(p.problems(), `.*fails its test: on m1: failed to read "rows/table" from the repository.*strake backup --to NEW-REPOSITORY`)
 
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}), `.*"rows/table".*All other files are in /old`)
+		p.want(p.recover(record.MoveRestore, record.RestoreOptions{Dir: "/old"}), `.*"rows/table".*All other files are in /old`)
 		p.locked(func() { p.want(len(p.extracted.Rows["/srv/wal"]), `[1-9]\d+`) })
 
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), `.*"rows/table".*Nothing has changed.*--partial.*`)
+		p.want(p.recover(record.MoveRestore, record.RestoreOptions{}), `.*"rows/table".*Nothing has changed.*--partial.*`)
 		p.want(len(p.liveRows()), `[1-9]\d+`)
 
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1"}
 		q.Partial = true
 		m, err := p.client.RecoverVolume(p.limited(), q, nil)
 		p.ok(err)
@@ -232,7 +232,7 @@ func TestARefusedThinningIsOnlyAWarning(t *testing.T) {
 		p.want(p.problems(), "")
 		p.want(p.notices(), `\[old backups cannot be deleted, so the repository grows: on m1: 403\]`)
 
-		p.changeRepository(func(r *registry.Repository) { r.AppendOnly = true })
+		p.changeRepository(func(r *record.Repository) { r.AppendOnly = true })
 		p.ok(p.client.BackupNow(p.limited(), nil))
 		p.want(p.notices(), `\[\]`)
 		p.locked(func() { p.want(p.thinned, "2") })
@@ -246,7 +246,7 @@ func TestThePauseOfAFailingTestDoublesAndOutlastsARestart(t *testing.T) {
 		p.rest()
 		// The simulation of weeks would take minutes, so the record gets older instead.
 		downloadsAfter := func(d time.Duration) (count int) {
-			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *record.VolumeGroup) error {
 				g.Backup.TestFailed = time.Now().Add(-d)
 				return nil
 			}))
@@ -264,8 +264,8 @@ func TestThePauseOfAFailingTestDoublesAndOutlastsARestart(t *testing.T) {
 
 func TestARestoreSaysWhatItWaitsFor(t *testing.T) {
 	simulatePools(t, func(p *pools) {
-		stepsOf := func(o registry.RestoreOptions) (steps []string) {
-			q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", RestoreOptions: o}
+		stepsOf := func(o record.RestoreOptions) (steps []string) {
+			q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1", RestoreOptions: o}
 			_, err := p.client.RecoverVolume(p.limited(), q, func(step string) { steps = append(steps, step) })
 			p.ok(err)
 			return steps
@@ -273,12 +273,12 @@ func TestARestoreSaysWhatItWaitsFor(t *testing.T) {
 		p.open(withFailover)
 		p.rest()
 		p.locked(func() { p.stepTime = 3 * time.Second })
-		p.want(stepsOf(registry.RestoreOptions{Dir: "/old"}), ".*: downloading, 25% of 4.0 MiB.*: waiting for the repository, which does not answer.*: verifying .*")
+		p.want(stepsOf(record.RestoreOptions{Dir: "/old"}), ".*: downloading, 25% of 4.0 MiB.*: waiting for the repository, which does not answer.*: verifying .*")
 
 		p.locked(func() { p.stepTime = 0 })
 		p.setCut("m1", true)
 		time.Sleep(ttl + time.Second) // its leases last longer
-		p.want(stepsOf(registry.RestoreOptions{}), ".*copying: waiting until the old machine loses the lease of .*")
+		p.want(stepsOf(record.RestoreOptions{}), ".*copying: waiting until the old machine loses the lease of .*")
 	})
 }
 
@@ -290,11 +290,11 @@ func TestTheFilesOfABackupAreInReachWithoutTheMachineOfTheVolume(t *testing.T) {
 		p.enableBackups()
 		holder := p.holders()[0]
 		p.setCut("m1", true)
-		tooEarly := p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}) // m1 still counts as up
+		tooEarly := p.recover(record.MoveRestore, record.RestoreOptions{Dir: "/old"}) // m1 still counts as up
 		p.want(tooEarly, ".*the machine is out of reach, repeat the command")
 
 		p.locked(func() { p.stepTime = 30 * time.Second }) // the fail-over comes meanwhile
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1"}
 		q.Dir = "/old"
 		m, err := p.client.RecoverVolume(p.limited(), q, nil)
 		p.ok(err)
@@ -308,22 +308,22 @@ func TestTheFilesOfABackupAreInReachWithoutTheMachineOfTheVolume(t *testing.T) {
 // A drill shares the repository with the live cluster. One simulated cluster plays both in turn.
 func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
 	simulatePools(t, func(p *pools) {
-		save := func(history registry.BackupHistory, row int) {
-			p.changeRepository(func(r *registry.Repository) { r.History = history })
+		save := func(history record.BackupHistory, row int) {
+			p.changeRepository(func(r *record.Repository) { r.History = history })
 			p.setRows(row)
 			p.enableBackups()
 		}
-		restored := func(history registry.BackupHistory) (rows []int) {
-			p.changeRepository(func(r *registry.Repository) { r.History = history })
-			p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}))
+		restored := func(history record.BackupHistory) (rows []int) {
+			p.changeRepository(func(r *record.Repository) { r.History = history })
+			p.ok(p.recover(record.MoveRestore, record.RestoreOptions{Dir: "/old"}))
 			p.locked(func() { rows = p.extracted.Rows["rows"] })
 			return rows
 		}
 		p.open("Copies=1")
 		p.rest()
-		var live registry.BackupHistory
+		var live record.BackupHistory
 		save(live, 1)
-		drill := registry.BackupHistory{Name: "drill", Parent: &registry.BackupHistory{End: time.Now()}}
+		drill := record.BackupHistory{Name: "drill", Parent: &record.BackupHistory{End: time.Now()}}
 		time.Sleep(time.Minute)
 		save(live, 2)
 		p.want(restored(drill), `\[1\]`)
@@ -334,14 +334,14 @@ func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
 
 		parent := drill
 		parent.End = time.Now()
-		p.want(restored(registry.BackupHistory{Name: "third", Parent: &parent}), `\[3\]`)
+		p.want(restored(record.BackupHistory{Name: "third", Parent: &parent}), `\[3\]`)
 	})
 }
 
 func TestARestoreFromAFileWithASlowClockHidesNoBackup(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		restored := func() (rows []int) {
-			p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}))
+			p.ok(p.recover(record.MoveRestore, record.RestoreOptions{Dir: "/old"}))
 			p.locked(func() { rows = p.extracted.Rows["rows"] })
 			return rows
 		}
@@ -349,17 +349,17 @@ func TestARestoreFromAFileWithASlowClockHidesNoBackup(t *testing.T) {
 		p.rest()
 		p.setRows(1)
 		p.enableBackups()
-		next := registry.BackupHistory{Name: "second", Parent: &registry.BackupHistory{End: time.Now(), IsOpen: true}}
+		next := record.BackupHistory{Name: "second", Parent: &record.BackupHistory{End: time.Now(), IsOpen: true}}
 		time.Sleep(time.Minute)
 		p.setRows(2)
 		p.enableBackups()
-		p.changeRepository(func(r *registry.Repository) { r.History = next })
+		p.changeRepository(func(r *record.Repository) { r.History = next })
 		p.want(restored(), `\[2\]`)
 
-		p.changeRepository(func(r *registry.Repository) { next, r.History = r.History, registry.BackupHistory{} })
+		p.changeRepository(func(r *record.Repository) { next, r.History = r.History, record.BackupHistory{} })
 		p.setRows(3) // the old cluster returns
 		p.enableBackups()
-		p.changeRepository(func(r *registry.Repository) { r.History = next })
+		p.changeRepository(func(r *record.Repository) { r.History = next })
 		p.want(restored(), `\[2\]`)
 	})
 }
@@ -368,7 +368,7 @@ func TestARestoredClusterSaysHowToTurnItsBackupsOn(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")
 		p.rest()
-		p.changeRepository(func(r *registry.Repository) { r.Paused = true })
+		p.changeRepository(func(r *record.Repository) { r.Paused = true })
 		o, err := p.reg.Overview(p.Context())
 		p.ok(err)
 		p.want(o.Notices, `(?s).*gets no backups.*Run: strake backup --to \S+\n  Add --env-file PATH.*`)
@@ -379,18 +379,18 @@ func TestOnlyADrillRestoresBesideTheOldMachine(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")
 		p.rest()
-		p.changeRepository(func(r *registry.Repository) {
+		p.changeRepository(func(r *record.Repository) {
 			r.Paused = true
-			r.History = registry.BackupHistory{Name: "second", Parent: &registry.BackupHistory{End: time.Now()}}
+			r.History = record.BackupHistory{Name: "second", Parent: &record.BackupHistory{End: time.Now()}}
 		})
 		p.powerOff("m1")
 		p.locked(func() { p.machines["m1"] = newModel(p.world, "m1") }) // it answers, and is outside of this cluster
 		time.Sleep(2 * time.Minute)
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), ".*the old machine still answers.*--drill")
+		p.want(p.recover(record.MoveRestore, record.RestoreOptions{}), ".*the old machine still answers.*--drill")
 		p.locked(func() { p.want(len(p.downloads), "1") }) // only that of the first test
 
-		p.changeRepository(func(r *registry.Repository) { r.History.Drill = true })
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows"}
+		p.changeRepository(func(r *record.Repository) { r.History.Drill = true })
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows"}
 		_, err := deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{}) // accepts no risk
 		p.ok(err)
 		p.want(p.notices(), `\[this cluster is a restore drill[^\]]*\]`)

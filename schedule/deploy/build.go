@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -65,7 +65,7 @@ type builds struct {
 	*imageChooser
 	status api.Status
 
-	machines []registry.Machine
+	machines []record.Machine
 	recipes  map[string][]*quadlet.Recipe // by unit of the folder
 	unbuilt  map[*quadlet.Recipe]bool     // see findPulled
 	built    map[buildKey]string          // the IDs from the builds of Apply
@@ -79,7 +79,7 @@ type buildKey struct{ source, arch string }
 // waitingUnit is a unit whose file is complete only after the builds.
 type waitingUnit struct {
 	images []wantedImage
-	change func(registry.Unit) Change
+	change func(record.Unit) Change
 }
 
 // wantedImage is a built image that a unit must get.
@@ -223,7 +223,7 @@ func (b *builds) findPulled(ctx context.Context, units []Unit, canBuild bool) (m
 }
 
 func (b *builds) isLoaded(image string) bool {
-	return slices.ContainsFunc(b.loaded, func(l registry.LoadedImage) bool { return l.Matches(image) })
+	return slices.ContainsFunc(b.loaded, func(l record.LoadedImage) bool { return l.Matches(image) })
 }
 
 // runs reports whether a unit of the cluster names an image.
@@ -237,7 +237,7 @@ func (b *builds) lacksImage(units []Unit) bool {
 
 // choose is imageChooser.choose with the built images. An image that is still to be built has its source in place
 // of the ID. The unit then waits, and Plan.build calls change with the complete unit.
-func (b *builds) choose(ctx context.Context, u Unit, change func(registry.Unit) Change) (_ *unit.File, changed []unit.Image, err error) {
+func (b *builds) choose(ctx context.Context, u Unit, change func(record.Unit) Change) (_ *unit.File, changed []unit.Image, err error) {
 	wanted, err := b.want(ctx, u)
 	if err != nil {
 		return nil, nil, err
@@ -308,7 +308,7 @@ func (b *builds) architectures(u Unit, present unit.Image) (all []string, _ erro
 }
 
 // allows reports whether a machine meets the rules of a unit that name machines and their labels.
-func allows(rules schedule.Unit, m registry.Machine) bool {
+func allows(rules schedule.Unit, m record.Machine) bool {
 	labels := m.Schedulable().Metadata
 	isAllowed := strings.HasPrefix(m.ID, rules.MachineID) && rules.Require.Matches(labels)
 	for key, values := range rules.Metadata {
@@ -430,7 +430,7 @@ func (p *Plan) build(ctx context.Context, client *api.Client, o WaitOptions) err
 		u := p.units[planned.Unit]
 		u.File = p.builds.withImages(u.File, waiting.images)
 		p.units[u.Name] = u
-		next, err := registry.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
+		next, err := record.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
 		if err != nil {
 			return fmt.Errorf("%s: %w", u.Name, err)
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
 	"github.com/strakeproject/strake/schedule/internal/builds"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -400,7 +401,7 @@ func TestAClusterThatCannotBuildOnceGetsTheContextInTheUnit(t *testing.T) {
 		files["app/a.pem"] = "top secret"
 		f, err = main.WithFiles(files)
 		w.ok(err)
-		w.ok(w.client.PutUnit(w.Context(), api.NewUnit("shop-web.container", f, registry.Launched)))
+		w.ok(w.client.PutUnit(w.Context(), api.NewUnit("shop-web.container", f, record.Launched)))
 		time.Sleep(time.Minute)
 		w.expect(plain)
 		w.serve(w)

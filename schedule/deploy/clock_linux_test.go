@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const eightDays = 8 * 24 * time.Hour
@@ -25,7 +25,7 @@ func (p *pools) dataEvents() (texts []string) {
 	events, err := p.reg.Events(p.Context(), time.Time{})
 	p.ok(err)
 	for _, e := range events {
-		if e.Kind == registry.EventData {
+		if e.Kind == record.EventData {
 			texts = append(texts, e.Text)
 		}
 	}
@@ -80,7 +80,7 @@ func TestAnOldPointEndsWithAnEventOnceMostClocksAgree(t *testing.T) {
 		p.setClocks(time.Hour, "m1")
 		p.setClocks(2*time.Hour, "m2")
 		name := p.group().Kept[0].Name
-		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *record.VolumeGroup) error {
 			g.Kept[0].Update.Expires = time.Now()
 			return nil
 		}))
@@ -106,7 +106,7 @@ func TestTheLatestBackupIsTheOneMadeLast(t *testing.T) {
 			time.Sleep(3 * time.Minute)
 			p.want(p.group().Machine, "m2")
 		}},
-		"after a restore": {first: eightDays, between: func(p *pools) { p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{})) }},
+		"after a restore": {first: eightDays, between: func(p *pools) { p.ok(p.recover(record.MoveRestore, record.RestoreOptions{})) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulatePools(t, func(p *pools) {
@@ -133,14 +133,14 @@ func TestTheLatestBackupIsTheOneMadeLast(t *testing.T) {
 				p.ok(err)
 				points := g.RecoveryPoints(backups, func(string) bool { return true })
 				last := p.lastBackup().Time
-				if points[0].Kind != registry.PointCopy || points[1].Kind != registry.PointBackup || !points[1].Time.Equal(last) {
+				if points[0].Kind != record.PointCopy || points[1].Kind != record.PointBackup || !points[1].Time.Equal(last) {
 					p.Errorf("got the points %v, want a copy, and then the backup from %v", points, last)
 				}
 				p.want(g.Backup.Data.Equal(last), "true")
 				p.want(strings.Contains(fmt.Sprint(p.notices()), "has a recovery point from the future"), fmt.Sprint(c.first > 0))
 
 				p.setRows(3)
-				p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{}))
+				p.ok(p.recover(record.MoveRestore, record.RestoreOptions{}))
 				p.want(p.liveRows(), `\[2\]`)
 			})
 		})

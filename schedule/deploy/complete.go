@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -39,9 +39,9 @@ type completer struct {
 	client   *api.Client
 	cluster  cluster
 	status   api.Status
-	machines []registry.Machine // with Podman
-	services []Unit             // the Compose services of the folder
-	survey   *survey            // nil unless step 2 has asked the machines
+	machines []record.Machine // with Podman
+	services []Unit           // the Compose services of the folder
+	survey   *survey          // nil unless step 2 has asked the machines
 
 	completions map[string]composefile.Completion // by unit
 	defaulted   map[string][]string               // see composefile.Project
@@ -52,7 +52,7 @@ type completer struct {
 func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit, defaulted map[string][]string) (*completer, error) {
 	cp := &completer{client: client, cluster: c, status: status, defaulted: defaulted, completions: map[string]composefile.Completion{}}
 	for _, u := range units {
-		if composefile.HasService(u.File) && u.DesiredState != registry.Inactive {
+		if composefile.HasService(u.File) && u.DesiredState != record.Inactive {
 			cp.services = append(cp.services, u)
 			cp.completions[u.Name] = c.knownCompletion(u)
 		}
@@ -132,7 +132,7 @@ func (cp *completer) isChanged(u Unit) bool { return cp.cluster.units[u.Name].Ha
 // checkOldCluster refuses to replace a running service whose data in a VOLUME no plan can save yet.
 func (cp *completer) checkOldCluster(ctx context.Context) (refusals error) {
 	replaced := slices.DeleteFunc(slices.Clone(cp.services), func(u Unit) bool {
-		return cp.cluster.units[u.Name].DesiredState != registry.Launched || !cp.isChanged(u)
+		return cp.cluster.units[u.Name].DesiredState != record.Launched || !cp.isChanged(u)
 	})
 	if len(replaced) == 0 {
 		return nil

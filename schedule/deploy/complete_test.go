@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -76,7 +77,7 @@ func (w *world) wantVolumesOf(name, want string) {
 	var got []string
 	for _, v := range u.Profile.Volumes {
 		got = append(got, v.Name)
-		if !slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && r.Machine == u.Machine }) {
+		if !slices.ContainsFunc(records, func(r record.Volume) bool { return r.Name == v.Name && r.Machine == u.Machine }) {
 			w.Errorf("%s has no record on %s", v.Name, u.Machine)
 		}
 	}
@@ -220,7 +221,7 @@ func TestAnOldClusterRefusesARolloutThatWouldLoseAVolume(t *testing.T) {
 		w.ok(err)
 		defer w.client.Close()
 		w.want(w.planned(next), ".*the rollout would lose the data in a VOLUME of the image: .* fleetctl stop shop-db.container")
-		w.ok(w.client.PutUnit(ctx, api.Unit{Name: "shop-db.container", DesiredState: registry.Loaded}))
+		w.ok(w.client.PutUnit(ctx, api.Unit{Name: "shop-db.container", DesiredState: record.Loaded}))
 		w.want(w.planned(next), `.*\[start shop-db.container\]`)
 	})
 }

@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
-func (m *model) conditions(context.Context) registry.Conditions {
+func (m *model) conditions(context.Context) record.Conditions {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.readOnly[m.id] {
-		return registry.Conditions{registry.CannotContain: "the disk is read-only"}
+		return record.Conditions{record.CannotContain: "the disk is read-only"}
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func TestAUnitThatFailsLeavesAnUnfitMachineSoonAndForAFitOne(t *testing.T) {
 func TestAMachineThatKeepsGettingLostGetsNoUnitsForAWhile(t *testing.T) {
 	for _, fault := range []string{"power", "link"} {
 		simulate(t, func(w *world) {
-			warnings := func() (all []registry.Notice) {
+			warnings := func() (all []record.Notice) {
 				machines, err := w.reg.Machines(w.Context())
 				w.ok(err)
 				for _, m := range machines {

@@ -4,12 +4,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // closeStore is the default of Store=.
-func closeStore(next, stored registry.Unit) safeDefault {
+func closeStore(next, stored record.Unit) safeDefault {
 	if next.Options.Store != unit.StoreUnstated {
 		return safeDefault{}
 	}
@@ -22,7 +22,7 @@ func closeStore(next, stored registry.Unit) safeDefault {
 
 // useImageCheck is the default of ImageCheck=. A Compose service needs none, because a plan looks at its image.
 // Neither does an image of the machines, whose format the user has chosen.
-func useImageCheck(next, _ registry.Unit) safeDefault {
+func useImageCheck(next, _ record.Unit) safeDefault {
 	suffix := unit.Name(next.Name).Suffix()
 	isPulled := func(use unit.ImageUse) bool { return !strings.HasPrefix(use.Name, "localhost/") }
 	switch {

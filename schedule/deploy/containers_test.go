@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 func TestTheNextApplyTakesTheStoreFromAContainerOnTheHostsNetwork(t *testing.T) {
 	simulate(t, func(w *world) {
 		const agent = "[Container]\nImage=localhost/agent\nNetwork=host\n"
-		w.storeAsBefore("agent.container", agent, registry.Launched)
+		w.storeAsBefore("agent.container", agent, record.Launched)
 		plan, err := w.planFor("-- agent.container --\n" + agent)
 		w.ok(err)
 		w.want(plan.Warnings, `\[agent.container: line 3: its containers can no longer use the store .* add Store=yes to \[X-Fleet\]\]`)

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/maintenance"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const withFailover = "Copies=2\nFailover=1min"
@@ -32,15 +32,15 @@ func (p *pools) open(options string) {
 	time.Sleep(80 * time.Second)
 }
 
-func (p *pools) groups() registry.VolumeGroups {
+func (p *pools) groups() record.VolumeGroups {
 	all, err := p.reg.VolumeGroups(p.Context())
 	p.ok(err)
 	return all
 }
 
-func (p *pools) group() registry.VolumeGroup {
+func (p *pools) group() record.VolumeGroup {
 	all := p.groups()
-	return all[slices.IndexFunc(all, func(g registry.VolumeGroup) bool { return g.Has("rows") })]
+	return all[slices.IndexFunc(all, func(g record.VolumeGroup) bool { return g.Has("rows") })]
 }
 
 // holders returns the machines with a current copy.
@@ -86,12 +86,12 @@ func (p *pools) wantWhole(on string) {
 	p.want(fmt.Sprint(p.lost()), "0 0")
 }
 
-func (p *pools) recover(cause registry.MoveCause, o registry.RestoreOptions) error {
-	_, err := p.client.RecoverVolume(p.limited(), registry.Recovery{Cause: cause, Volume: "rows", From: p.group().Machine, RestoreOptions: o}, nil)
+func (p *pools) recover(cause record.MoveCause, o record.RestoreOptions) error {
+	_, err := p.client.RecoverVolume(p.limited(), record.Recovery{Cause: cause, Volume: "rows", From: p.group().Machine, RestoreOptions: o}, nil)
 	return err
 }
 
-func (p *pools) failOver() error { return p.recover(registry.MoveFailover, registry.RestoreOptions{}) }
+func (p *pools) failOver() error { return p.recover(record.MoveFailover, record.RestoreOptions{}) }
 
 func (p *pools) forgetKept() {
 	for _, g := range p.groups() {
@@ -118,7 +118,7 @@ func (p *pools) kinds() string {
 
 func (p *pools) enableBackups() {
 	p.ok(p.reg.SetSecret(p.Context(), copies.SecretName, []byte("{}")))
-	p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) {
+	p.ok(p.reg.UpdateRepository(p.Context(), func(r *record.Repository) {
 		r.Address = "there"
 		r.KeyFetched = true
 		r.Round++
@@ -209,7 +209,7 @@ func TestAFormerUserOfTwoGroupsBlocksNoFailover(t *testing.T) {
 
 		p.powerOn("m1")
 		time.Sleep(time.Minute)
-		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: p.group().Kept[1].Name})) // the first is from before Copies=
+		p.ok(p.recover(record.MoveRestore, record.RestoreOptions{Kept: p.group().Kept[1].Name})) // the first is from before Copies=
 		p.want(p.where(db)+p.problems(), "m1")
 	})
 }
@@ -471,7 +471,7 @@ func TestADrainMovesDataWithCopies(t *testing.T) {
 }
 
 func TestAGroupSurvivesALossInEachPhaseOfItsMove(t *testing.T) {
-	for _, phase := range []registry.MovePhase{registry.MovePreparing, registry.MoveStopping, registry.MoveCopying, registry.MoveStarting} {
+	for _, phase := range []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting} {
 		for _, lost := range []string{"m1", "m2"} {
 			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
 				simulatePools(t, func(p *pools) {
@@ -483,7 +483,7 @@ func TestAGroupSurvivesALossInEachPhaseOfItsMove(t *testing.T) {
 					time.Sleep(time.Minute)
 					p.powerOn(lost)
 					time.Sleep(time.Minute)
-					p.wantWhole(map[bool]string{false: "m1", true: "m2"}[phase == registry.MoveStarting])
+					p.wantWhole(map[bool]string{false: "m1", true: "m2"}[phase == record.MoveStarting])
 					p.want(p.group().Kept, `\[\]`)
 				})
 			})
@@ -500,11 +500,11 @@ func TestATargetThatDiesBeforeItsFirstStartKeepsTheData(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		_, err := p.reg.RequestVolumeMove(p.Context(), "rows", "m1", "m2")
 		p.ok(err)
-		for !p.awaitPhase(registry.MoveCopying).Done {
+		for !p.awaitPhase(record.MoveCopying).Done {
 			time.Sleep(10 * time.Millisecond)
 		}
 		p.setCut("m2", true)
-		p.awaitPhase(registry.MoveStarting)
+		p.awaitPhase(record.MoveStarting)
 		time.Sleep(time.Second)
 		p.powerOff("m2")
 		p.powerOff("m1")
@@ -550,13 +550,13 @@ func TestARestoredStoreDeletesNoNewerData(t *testing.T) {
 		p.ok(p.client.MoveVolume(p.limited(), "rows", "m1", "m2", nil))
 		p.ok(p.client.MoveVolume(p.limited(), "rows", "m2", "m1", nil))
 		p.powerOff("m1")
-		p.ok(p.reg.UpdateVolumeGroup(p.Context(), old.ID, func(g *registry.VolumeGroup) error { *g = old; return nil }))
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), old.ID, func(g *record.VolumeGroup) error { *g = old; return nil }))
 		p.powerOn("m1")
 		time.Sleep(2 * time.Minute)
 		p.want(p.problems(), ".*waits for its data.*")
 		p.want(p.problems(), ".*The newest point is the kept data on m1 .*, but its origin is unknown.*")
-		kept := slices.MaxFunc(p.group().Kept, func(a, b registry.KeptData) int { return a.Time.Compare(b.Time) })
-		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: kept.Name}))
+		kept := slices.MaxFunc(p.group().Kept, func(a, b record.KeptData) int { return a.Time.Compare(b.Time) })
+		p.ok(p.recover(record.MoveRestore, record.RestoreOptions{Kept: kept.Name}))
 		p.wantWhole("m1")
 	})
 }
@@ -584,7 +584,7 @@ func TestBackupsFollowTheDataAndThenRest(t *testing.T) {
 			p.want(len(slices.DeleteFunc(slices.Clone(p.backups), func(b savedBackup) bool { return b.tree == nil || b.machine != "m2" })), "2")
 		})
 
-		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{At: first}))
+		p.ok(p.recover(record.MoveRestore, record.RestoreOptions{At: first}))
 		p.want(p.kinds(), "m1:kept m1:live m1:snap m2:snap")
 		p.want(fmt.Sprint(p.lost()), `[1-9]\d* 0`)
 	})
@@ -596,9 +596,9 @@ func TestTheStatusNamesBackupsThatFail(t *testing.T) {
 		p.locked(func() { p.isIdle = true })
 		p.enableBackups()
 		age := func(d time.Duration) {
-			back := func(b *registry.Backup) { b.Time, b.Tested = b.Time.Add(-d), b.Tested.Add(-d) }
-			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error { back(&g.Backup); return nil }))
-			p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) { back(&r.Store) }))
+			back := func(b *record.Backup) { b.Time, b.Tested = b.Time.Add(-d), b.Tested.Add(-d) }
+			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *record.VolumeGroup) error { back(&g.Backup); return nil }))
+			p.ok(p.reg.UpdateRepository(p.Context(), func(r *record.Repository) { back(&r.Store) }))
 		}
 		const week = 7 * 24 * time.Hour
 		p.locked(func() { p.garbles = true })
@@ -644,7 +644,7 @@ func TestADifferenceThatIsUnderWayHealsNoDamagedCopy(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=2")
 		time.Sleep(time.Duration(30500-time.Now().UnixMilli()%30000) * time.Millisecond)
-		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *record.VolumeGroup) error {
 			g.Holders[0].Damaged, g.Holders[0].Filling = true, true
 			return nil
 		}))
@@ -674,7 +674,7 @@ func TestARestoreTellsVolumesWithOneNameApart(t *testing.T) {
 		}
 		p.enableBackups()
 		for i, id := range []string{"m1", "m2"} {
-			_, err := p.client.RecoverVolume(p.limited(), registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: id}, nil)
+			_, err := p.client.RecoverVolume(p.limited(), record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: id}, nil)
 			p.ok(err)
 			p.locked(func() { p.want(p.disks[id].at("rows").Rows["rows"][0], fmt.Sprint(i)) })
 		}
@@ -716,8 +716,8 @@ func TestTheStatusTellsThatACopyIsFromBeforeARestore(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover)
 		p.enableBackups()
-		go p.recover(registry.MoveRestore, registry.RestoreOptions{})
-		p.awaitPhase(registry.MoveStarting)
+		go p.recover(record.MoveRestore, record.RestoreOptions{})
+		p.awaitPhase(record.MoveStarting)
 		time.Sleep(time.Second)
 		p.powerOff("m1")
 		time.Sleep(5 * time.Minute)
@@ -731,8 +731,8 @@ func TestALostGroupReturnsFromItsBackup(t *testing.T) {
 		p.enableBackups()
 		p.powerOff("m1")
 		p.want(p.problems(), ".*go on with the last backup: fleetctl volume restore.*")
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{At: time.Unix(1, 0)}), ".*the oldest backup is from .*")
-		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{}))
+		p.want(p.recover(record.MoveRestore, record.RestoreOptions{At: time.Unix(1, 0)}), ".*the oldest backup is from .*")
+		p.ok(p.recover(record.MoveRestore, record.RestoreOptions{}))
 		p.powerOn("m1")
 		p.want(p.kinds(), "m1:kept m2:live m2:snap")
 		p.want(fmt.Sprint(p.lost()), `\d+ 0`)

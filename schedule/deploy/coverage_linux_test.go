@@ -10,7 +10,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // container returns a file for m1 with some mounts, and an open section [X-Fleet].
@@ -29,7 +30,7 @@ func simulateStrake(t *testing.T, test func(p *pools)) {
 
 // runAsBefore starts a unit as an earlier release did.
 func (p *pools) runAsBefore(name, text string) {
-	p.storeAsBefore(name, text, registry.Launched)
+	p.storeAsBefore(name, text, record.Launched)
 	time.Sleep(30 * time.Second)
 }
 
@@ -41,8 +42,8 @@ func (p *pools) setIdle(isIdle bool) { p.locked(func() { p.isIdle = isIdle }) }
 func (p *pools) coverages() string {
 	l, err := p.reg.Layout(p.Context())
 	p.ok(err)
-	words := map[registry.Coverage]string{
-		registry.NotCovered: "left out", registry.CoveredInPool: "in the pool", registry.CoveredInPlace: "in place", registry.CoverageUndecided: "undecided",
+	words := map[layout.Coverage]string{
+		layout.NotCovered: "left out", layout.CoveredInPool: "in the pool", layout.CoveredInPlace: "in place", layout.CoverageUndecided: "undecided",
 	}
 	var all []string
 	for _, v := range l.Volumes() {
@@ -176,7 +177,7 @@ func TestABackupInPlaceComesBackOnItsMachineAndOnAnother(t *testing.T) {
 		p.setIdle(true)
 		p.enableBackups()
 		p.ok(p.backUp())
-		restore := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		restore := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1"}
 		points, err := p.client.RecoveryPoints(p.Context(), "rows", "m1")
 		p.ok(err)
 		p.want(points.Points[0].Kind, "backup")
@@ -210,7 +211,7 @@ func TestAFailedRestoreInPlaceChangesAndLeavesNothing(t *testing.T) {
 		p.enableBackups()
 		p.ok(p.backUp())
 		p.locked(func() { p.isRotten = true })
-		_, err := p.client.RecoverVolume(p.limited(), registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}, nil)
+		_, err := p.client.RecoverVolume(p.limited(), record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1"}, nil)
 		p.want(err, `.*"rows/table".*Nothing has changed.*--partial.*`)
 		p.wantAllRows()
 		names, _ := p.disks["m1"].List(p.Context())

@@ -12,7 +12,7 @@ import (
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -129,7 +129,7 @@ func (c cluster) lastName(name, source string) string {
 	}
 	found := ""
 	for _, v := range c.volumes {
-		if slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return u.Unit == name && u.Source == source }) && (found == "" || !v.Forgotten) {
+		if slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return u.Unit == name && u.Source == source }) && (found == "" || !v.Forgotten) {
 			found = v.Name
 		}
 	}
@@ -167,8 +167,8 @@ func (m *mount) derive(mounts []*mount) (name string) {
 
 // checkRenames refuses a new unit that would write the data of a running one with the same image, which the folder no
 // longer has. Two database servers on one folder lose rows, and between containers their lock file does not stop them.
-func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy string) (err error) {
-	written := func(u registry.Unit) (pairs []string) { // "IMAGE VOLUME"
+func (p *Plan) checkRenames(changed []record.Unit, left []string, remedy string) (err error) {
+	written := func(u record.Unit) (pairs []string) { // "IMAGE VOLUME"
 		for _, volume := range writtenData(u) {
 			for _, image := range imageNames(u) {
 				pairs = append(pairs, image+" "+volume)
@@ -180,7 +180,7 @@ func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy strin
 		for _, name := range left {
 			old := p.before.units[name]
 			_, volume, isShared := strings.Cut(firstCommon(written(u), written(old)), " ")
-			if isShared && !p.exists[u.Name] && old.DesiredState == registry.Launched && u.DesiredState == registry.Launched && !strings.Contains(name, "@") {
+			if isShared && !p.exists[u.Name] && old.DesiredState == record.Launched && u.DesiredState == record.Launched && !strings.Contains(name, "@") {
 				err = errors.Join(err, errors.New(p.units[u.Name].warn("Image", "", fmt.Sprintf(
 					"%s and %s, which the folder no longer has, would both write %s: %s %[2]s first, or apply both in one folder",
 					u.Name, name, volume, remedy)).String()))
@@ -191,7 +191,7 @@ func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy strin
 }
 
 // writtenData returns the names of all volumes that a unit writes: also its state, and those on the network.
-func writtenData(u registry.Unit) []string {
+func writtenData(u record.Unit) []string {
 	names := slices.Clone(u.Profile.NetworkVolumes)
 	for _, v := range u.Profile.WithState().Volumes {
 		if !v.ReadOnly {
@@ -202,7 +202,7 @@ func writtenData(u registry.Unit) []string {
 }
 
 // imageNames returns the images of a unit without registry and tag.
-func imageNames(u registry.Unit) (names []string) {
+func imageNames(u record.Unit) (names []string) {
 	for _, image := range u.Profile.Images {
 		name, _, _ := strings.Cut(path.Base(image.Name), ":")
 		names = append(names, strings.TrimSuffix(name, "@sha256"))
@@ -249,7 +249,7 @@ func (c cluster) checkStrangers(m *mount, mounts []*mount) error {
 // warnIfOrphaned points to data that a new folder may be meant to continue. The best guess wins: a
 // name that Data= misspells, an equal or former unit, and then the data of a doubtful unit or of none.
 func (c cluster) warnIfOrphaned(m *mount) []Warning {
-	if !m.written || isInstance(m) || slices.ContainsFunc(c.volumes, func(v registry.Volume) bool { return unit.Volume{Name: m.name}.Overlaps(v.Name) }) {
+	if !m.written || isInstance(m) || slices.ContainsFunc(c.volumes, func(v record.Volume) bool { return unit.Volume{Name: m.name}.Overlaps(v.Name) }) {
 		return nil
 	}
 	var guesses [2][]Warning
@@ -279,23 +279,23 @@ func (c cluster) warnIfOrphaned(m *mount) []Warning {
 }
 
 // isUsed reports whether a unit of the cluster mounts a volume.
-func (c cluster) isUsed(v registry.Volume) bool {
-	return slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool {
+func (c cluster) isUsed(v record.Volume) bool {
+	return slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool {
 		return slices.ContainsFunc(c.units[u.Unit].Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
 	})
 }
 
 // DataOf returns the records of the data that the named units have written. It stays when they are destroyed.
-func DataOf(ctx context.Context, c *api.Client, names ...string) ([]registry.Volume, error) {
+func DataOf(ctx context.Context, c *api.Client, names ...string) ([]record.Volume, error) {
 	volumes, err := readVolumes(ctx, c)
 	return dataOf(volumes, names...), err
 }
 
-func dataOf(volumes []registry.Volume, names ...string) []registry.Volume {
-	return slices.DeleteFunc(slices.Clone(volumes), func(v registry.Volume) bool { return v.Forgotten || !slices.ContainsFunc(names, v.UsedBy) })
+func dataOf(volumes []record.Volume, names ...string) []record.Volume {
+	return slices.DeleteFunc(slices.Clone(volumes), func(v record.Volume) bool { return v.Forgotten || !slices.ContainsFunc(names, v.UsedBy) })
 }
 
-func readVolumes(ctx context.Context, c *api.Client) ([]registry.Volume, error) {
+func readVolumes(ctx context.Context, c *api.Client) ([]record.Volume, error) {
 	volumes, err := c.Volumes(ctx)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,7 +22,7 @@ import (
 //
 // The value must not depend on the stored unit, or a second plan would change the unit again. The instances
 // that a scale plan makes get the value of their template.
-type defaultRule func(next, stored registry.Unit) safeDefault
+type defaultRule func(next, stored record.Unit) safeDefault
 
 // safeDefault is the result of a defaultRule.
 type safeDefault struct {
@@ -83,8 +84,8 @@ func (c cluster) addDefaults(units []Unit, status api.Status) (notes []Warning, 
 }
 
 // withDefaults returns the file of a unit with its safe defaults.
-func withDefaults(u Unit, stored registry.Unit, s surroundings) (_ *unit.File, notes []Warning, err error) {
-	next, err := registry.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
+func withDefaults(u Unit, stored record.Unit, s surroundings) (_ *unit.File, notes []Warning, err error) {
+	next, err := record.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -122,7 +123,7 @@ func withOption(f *unit.File, name, value string) (*unit.File, error) {
 
 // readDefaults is addDefaults for one unit. It asks for the level of the cluster only if a rule concerns the unit.
 func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []Warning, error) {
-	f, _, err := withDefaults(u, registry.Unit{}, surroundings{guardsData: true})
+	f, _, err := withDefaults(u, record.Unit{}, surroundings{guardsData: true})
 	if err != nil || f == u.File {
 		return u.File, nil, err
 	}
@@ -133,7 +134,7 @@ func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []War
 	if status.Level < level.SafeDefaults {
 		return u.File, nil, nil
 	}
-	var stored registry.Unit
+	var stored record.Unit
 	switch old, err := c.Unit(ctx, u.Name); {
 	case err == nil:
 		stored, _ = old.Stored() // an invalid file has no defaults

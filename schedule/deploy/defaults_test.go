@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -15,7 +16,7 @@ import (
 const plainCache = "[Container]\nImage=registry.example/cache\n"
 
 // storeAsBefore stores a file as an earlier release did: without defaults.
-func (w *world) storeAsBefore(name, text string, desired registry.State) {
+func (w *world) storeAsBefore(name, text string, desired record.State) {
 	f, err := unit.Parse([]byte(text))
 	w.ok(err)
 	w.ok(w.client.PutUnit(w.Context(), api.NewUnit(name, f, desired)))
@@ -31,7 +32,7 @@ func (w *world) storedText(name string) string {
 
 func TestTheNextApplyShowsAndWritesANewDefault(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.storeAsBefore("cache.container", plainCache, registry.Launched)
+		w.storeAsBefore("cache.container", plainCache, record.Launched)
 		const folder = "-- cache.container --\n" + plainCache
 		plan, err := w.planFor(folder)
 		w.ok(err)
@@ -50,8 +51,8 @@ func TestTheNextApplyShowsAndWritesANewDefault(t *testing.T) {
 
 func TestTheInstancesOfATemplateGetItsNewDefault(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.storeAsBefore("cache@.container", plainCache, registry.Inactive)
-		w.storeAsBefore("cache@a.container", plainCache, registry.Launched)
+		w.storeAsBefore("cache@.container", plainCache, record.Inactive)
+		w.storeAsBefore("cache@a.container", plainCache, record.Launched)
 		folder := files("-- cache@.container --\n" + plainCache)
 		_, err := w.apply(folder, deploy.PlanOptions{})
 		w.ok(err)
@@ -66,8 +67,8 @@ func TestANewDefaultIsNoConflictForAnUpload(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "cache.container")
 	simulate(t, func(w *world) {
 		w.ok(os.WriteFile(path, []byte(plainCache), 0o644))
-		w.storeAsBefore("cache.container", plainCache, registry.Inactive)
-		replace := deploy.UploadOptions{Replace: []registry.State{registry.Inactive}}
+		w.storeAsBefore("cache.container", plainCache, record.Inactive)
+		replace := deploy.UploadOptions{Replace: []record.State{record.Inactive}}
 		for i, step := range []struct {
 			options deploy.UploadOptions
 			want    deploy.Outcome

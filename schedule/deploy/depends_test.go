@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 )
@@ -105,7 +105,7 @@ func TestDependsOnOnlyDelaysAStart(t *testing.T) {
 		w.end("db", "failed", "signal")
 		time.Sleep(time.Minute)
 		w.wantServices("db working 2", "migrate finished 1", "app working 1")
-		w.ok(w.client.SetDesiredState(w.Context(), "shop-db.container", registry.Loaded))
+		w.ok(w.client.SetDesiredState(w.Context(), "shop-db.container", record.Loaded))
 		time.Sleep(time.Minute)
 		w.wantServices("db stopped 2", "migrate finished 1", "app working 1")
 		w.want(w.up(migratedShop), "<nil>")
@@ -186,7 +186,7 @@ func TestAConditionHoldsAcrossMachines(t *testing.T) {
 }
 
 // adviceFor returns the advice of the findings with a code.
-func (w *world) adviceFor(code registry.FindingCode) (advice string) {
+func (w *world) adviceFor(code record.FindingCode) (advice string) {
 	o, err := w.reg.Overview(w.Context())
 	w.ok(err)
 	for _, n := range o.Findings() {
@@ -276,7 +276,7 @@ func TestNoRulePartsAServiceFromItsDependsOn(t *testing.T) {
 		w.wantServices("db working 1", "web working 1")
 
 		for _, u := range w.project(parted).Units { // without a plan
-			w.ok(w.reg.ReplaceUnit(w.Context(), u.Name, u.File, registry.Launched))
+			w.ok(w.reg.ReplaceUnit(w.Context(), u.Name, u.File, record.Launched))
 		}
 		time.Sleep(time.Minute)
 		overview, err := w.reg.Overview(w.Context())

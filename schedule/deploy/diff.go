@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/unittext"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Diff returns the lines that a change of a plan from [NewPlan] adds and removes, in the unit, its files and its
@@ -22,6 +22,6 @@ func (p *Plan) Restarts() (names []string) {
 			names = append(names, c.Unit)
 		}
 	}
-	staying := slices.DeleteFunc(slices.Collect(maps.Values(p.before.units)), func(u registry.Unit) bool { return slices.Contains(p.before.pruned, u.Name) })
+	staying := slices.DeleteFunc(slices.Collect(maps.Values(p.before.units)), func(u record.Unit) bool { return slices.Contains(p.before.pruned, u.Name) })
 	return append(names, unittext.Dependents(staying, names...)...)
 }

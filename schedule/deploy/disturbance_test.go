@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -24,7 +25,7 @@ const (
 func (w *world) parse(s string) *unit.File { f, err := unit.Parse([]byte(s)); w.ok(err); return f }
 
 func (w *world) launch(name, s string) {
-	w.ok(w.reg.CreateUnit(w.Context(), name, w.parse(s), registry.Launched))
+	w.ok(w.reg.CreateUnit(w.Context(), name, w.parse(s), record.Launched))
 }
 
 func (w *world) mark(id string, s schedule.MachineState) {
@@ -39,7 +40,7 @@ func (w *world) limited() context.Context {
 
 func (w *world) startsOf(n string) int { w.mu.Lock(); defer w.mu.Unlock(); return w.starts[n] }
 
-func (w *world) awaitPhase(p registry.MovePhase) registry.Move {
+func (w *world) awaitPhase(p record.MovePhase) record.Move {
 	cache, err := w.reg.Follow(w.Context(), registry.Scope{})
 	w.ok(err)
 	defer cache.Close()
@@ -67,7 +68,7 @@ func (w *world) cutAll(cut bool) {
 
 func (w *world) addIdleMachine(id string, moves bool) {
 	w.mark(id, schedule.Cordoned)
-	_, err := w.reg.Join(w.Context(), registry.Machine{ID: id, Identity: id, Moves: moves}, "x", time.Hour)
+	_, err := w.reg.Join(w.Context(), record.Machine{ID: id, Identity: id, Moves: moves}, "x", time.Hour)
 	w.ok(err)
 }
 
@@ -75,7 +76,7 @@ func TestADrainWaitsForAUnitThatIsArriving(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(webOnM1)
 		w.mark("m1", schedule.Draining)
-		to := w.awaitPhase(registry.MoveStarting).To
+		to := w.awaitPhase(record.MoveStarting).To
 		time.Sleep(2 * time.Second)
 		if err := w.client.Drain(w.limited(), to); err == nil && w.where(web) == to {
 			w.Error("drained, but web runs on ", to)
@@ -256,7 +257,7 @@ func TestAGroupArrivesAsAWhole(t *testing.T) {
 				}
 				w.deploy(text)
 				w.mark("m1", schedule.Draining)
-				to := w.awaitPhase(registry.MoveStarting).To
+				to := w.awaitPhase(record.MoveStarting).To
 				sizes := map[int]bool{}
 				for range 600 {
 					time.Sleep(50 * time.Millisecond)
@@ -278,7 +279,7 @@ func TestANewVolumeWaitsForTheEndOfAMove(t *testing.T) {
 		w.setBroken("m2", true)
 		w.setBroken("m3", true)
 		w.mark("m1", schedule.Draining)
-		w.awaitPhase(registry.MoveStarting)
+		w.awaitPhase(record.MoveStarting)
 		time.Sleep(time.Second)
 		w.ok(w.reg.RollOut(w.Context(), "c.container", w.parse(c+"Volume=data:/d")))
 		time.Sleep(2 * time.Minute)
@@ -288,8 +289,8 @@ func TestANewVolumeWaitsForTheEndOfAMove(t *testing.T) {
 
 func TestAMoveSurvivesEventsInEachPhase(t *testing.T) {
 	t.Parallel()
-	events := map[string]func(*world, registry.Move){
-		"outage": func(w *world, m registry.Move) {
+	events := map[string]func(*world, record.Move){
+		"outage": func(w *world, m record.Move) {
 			w.cutAll(true)
 			time.Sleep(30 * time.Second)
 			w.setCut("m2", false)
@@ -297,31 +298,31 @@ func TestAMoveSurvivesEventsInEachPhase(t *testing.T) {
 			time.Sleep(6 * time.Second)
 			w.setCut("m1", false)
 		},
-		"daemons":  func(w *world, m registry.Move) { w.powerOn(m.From); w.powerOn(m.To) },
-		"toOff":    func(w *world, m registry.Move) { w.powerOff(m.To) },
-		"uncordon": func(w *world, m registry.Move) { w.mark("m1", schedule.Open) },
-		"apply": func(w *world, m registry.Move) {
+		"daemons":  func(w *world, m record.Move) { w.powerOn(m.From); w.powerOn(m.To) },
+		"toOff":    func(w *world, m record.Move) { w.powerOff(m.To) },
+		"uncordon": func(w *world, m record.Move) { w.mark("m1", schedule.Open) },
+		"apply": func(w *world, m record.Move) {
 			_, err := w.apply(files(strings.ReplaceAll(webAndDB, "/x", "/y")), deploy.PlanOptions{})
 			w.want(err, "<nil>")
 		},
-		"restart": func(w *world, m registry.Move) {
+		"restart": func(w *world, m record.Move) {
 			w.want(w.client.Restart(w.limited(), []string{"db.service"}, nil), "<nil>")
 		},
-		"reload": func(w *world, m registry.Move) {
-			w.ok(w.reg.SetDesiredState(w.Context(), web, registry.Inactive))
+		"reload": func(w *world, m record.Move) {
+			w.ok(w.reg.SetDesiredState(w.Context(), web, record.Inactive))
 			time.Sleep(time.Second)
-			w.ok(w.reg.SetDesiredState(w.Context(), web, registry.Launched))
+			w.ok(w.reg.SetDesiredState(w.Context(), web, record.Launched))
 			time.Sleep(time.Minute)
 			w.mark("m1", schedule.Open) // a draining machine takes no unit
 		},
-		"newMember": func(w *world, m registry.Move) { w.launch("s.service", service+"MachineOf=web.service") },
-		"newData": func(w *world, m registry.Move) {
+		"newMember": func(w *world, m record.Move) { w.launch("s.service", service+"MachineOf=web.service") },
+		"newData": func(w *world, m record.Move) {
 			w.launch("s.container", "[Unit]\nRequires=db.service\n[Container]\nImage=x\nVolume=d:/d\n[X-Model]\nData=d\nNeeds=db.service")
 		},
 	}
 	for name, event := range events {
 		for _, bad := range []bool{false, true} {
-			for i, p := range []registry.MovePhase{"preparing", "stopping", "starting", "returning", "restoring"} {
+			for i, p := range []record.MovePhase{"preparing", "stopping", "starting", "returning", "restoring"} {
 				if i > 2 && !bad {
 					continue
 				}

@@ -8,14 +8,14 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func TestADrainWaitsForAUnitThatIsOnlyLoaded(t *testing.T) {
 	for _, hasMoves := range []bool{true, false} {
 		simulate(t, func(w *world) {
 			w.addIdleMachine("other", hasMoves)
-			w.ok(w.reg.CreateUnit(w.Context(), web, w.parse(preferM1), registry.Loaded))
+			w.ok(w.reg.CreateUnit(w.Context(), web, w.parse(preferM1), record.Loaded))
 			time.Sleep(5 * time.Second)
 			w.ok(w.client.Drain(w.limited(), "m1"))
 			states, err := w.client.States(w.Context(), web)
@@ -29,7 +29,7 @@ func TestADrainWaitsForAUnitThatIsOnlyLoaded(t *testing.T) {
 func TestADrainWaitsForAPlacementThatIsUnderWay(t *testing.T) {
 	simulate(t, func(w *world) {
 		time.Sleep(ttl)
-		w.ok(w.reg.CreateUnit(w.Context(), web, w.parse(preferM1), registry.Loaded))
+		w.ok(w.reg.CreateUnit(w.Context(), web, w.parse(preferM1), record.Loaded))
 		time.Sleep(30 * time.Millisecond) // the engine has chosen m1, and its write is slow
 		w.ok(w.client.Drain(w.limited(), "m1"))
 		u, err := w.reg.Unit(w.Context(), web)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -132,9 +132,9 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 		"boot":   func(w *world, harm func()) { w.powerOff("m1"); harm(); w.powerOn("m1") },
 		"outage": func(w *world, harm func()) { w.powerOff("m1"); harm(); time.Sleep(time.Minute); w.powerOn("m1") },
 		"start": func(w *world, harm func()) {
-			for _, state := range []registry.State{registry.Loaded, registry.Launched} {
+			for _, state := range []record.State{record.Loaded, record.Launched} {
 				w.ok(errors.Join(w.reg.SetDesiredState(w.Context(), "app.service", state), w.reg.SetDesiredState(w.Context(), db, state)))
-				if time.Sleep(2 * time.Second); state == registry.Loaded {
+				if time.Sleep(2 * time.Second); state == record.Loaded {
 					harm()
 				}
 			}

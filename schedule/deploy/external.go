@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -308,7 +308,7 @@ func (n networks) checkChange(d definition) error {
 	var running []string
 	before := ""
 	for _, old := range n.stored {
-		if old.name != d.name || old.isOverlay() || n.cluster.units[old.unit].DesiredState != registry.Launched {
+		if old.name != d.name || old.isOverlay() || n.cluster.units[old.unit].DesiredState != record.Launched {
 			continue
 		}
 		running = distinct.Append(running, old.unit)

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/compose"
 )
 
@@ -75,7 +75,7 @@ func TestGuestsFollowTheOwner(t *testing.T) {
 		guest := w.onLAN("guest", "", external)
 		w.applies("guest", guest, "no application defines the network lan.*error: <nil>")
 		w.applies("owner", w.onLAN("owner", "", subnet20), "changes from no settings to Subnet=172.20.0.0/24, .* run fleetctl stop guest-app.container, and apply")
-		w.ok(w.reg.SetDesiredState(w.Context(), "guest-app.container", registry.Loaded))
+		w.ok(w.reg.SetDesiredState(w.Context(), "guest-app.container", record.Loaded))
 		w.applies("owner", w.onLAN("owner", "", subnet20), "guest-app.container is on the network lan, too.*error: <nil>")
 		w.hasNetwork("guest", "Subnet=172.20.0.0/24 Isolate=true")
 		w.applies("guest", guest, "error: <nil>")

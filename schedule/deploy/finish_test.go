@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // nightly returns a job of five minutes with its timer.
@@ -64,7 +64,7 @@ func (w *world) applyAndTell(text string, o deploy.PlanOptions) (took time.Durat
 func TestADeployLetsARunningJobFinish(t *testing.T) {
 	byTimer := func(w *world) { w.elapse("job.service") }
 	byHand := func(w *world) {
-		w.ok(w.client.SetDesiredState(w.Context(), "job.service", registry.Launched))
+		w.ok(w.client.SetDesiredState(w.Context(), "job.service", record.Launched))
 		time.Sleep(5 * time.Second)
 	}
 	restart := func(w *world) { w.powerOn("m1") }
@@ -165,7 +165,7 @@ func TestARolloutWaitsForTheJobsThatItWouldCutShort(t *testing.T) {
 	}
 	simulate(t, func(w *world) {
 		w.enableDisks()
-		w.createJob(job("5m", "Once=yes"), registry.Launched)
+		w.createJob(job("5m", "Once=yes"), record.Launched)
 		w.want(fmt.Sprint(w.applyAndTell(job("1s", "Once=yes"), deploy.PlanOptions{})), `5m0s \[\]`)
 		u, err := w.reg.Unit(w.Context(), "job.service")
 		w.ok(err)
@@ -183,7 +183,7 @@ func TestATimerStartsAfterTheRolloutOfWhatItsJobUses(t *testing.T) {
 			simulate(t, func(w *world) {
 				w.applyAndTell(db("1")+before, deploy.PlanOptions{})
 				if before != "" {
-					w.ok(w.client.SetDesiredState(w.Context(), "job.timer", registry.Loaded))
+					w.ok(w.client.SetDesiredState(w.Context(), "job.timer", record.Loaded))
 					time.Sleep(5 * time.Second)
 				}
 				var duringRollout string

@@ -5,7 +5,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // repeatFinished starts unchanged Compose services again that have exited with 0. "docker compose up" starts them all.
@@ -13,18 +13,18 @@ import (
 //
 //   - A service that waits for a service that starts or changes, or for which such a service waits.
 //   - A service that is not known as a job, and has run for over five seconds. It may be a server that was shut down.
-func (p *Plan) repeatFinished(units []registry.Unit, status api.Status) {
-	hasChange := func(u registry.Unit) bool {
+func (p *Plan) repeatFinished(units []record.Unit, status api.Status) {
+	hasChange := func(u record.Unit) bool {
 		return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Unit == u.Name })
 	}
-	isDue := func(u registry.Unit) bool {
+	isDue := func(u record.Unit) bool {
 		s := status.Units[u.Name]
-		isDone := u.Profile.Compose.MayEnd && s.Verdict.Kind == registry.Finished
-		if !isDone || u.DesiredState != registry.Launched || hasChange(u) {
+		isDone := u.Profile.Compose.MayEnd && s.Verdict.Kind == record.Finished
+		if !isDone || u.DesiredState != record.Launched || hasChange(u) {
 			return false
 		}
 		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.DefaultGrace
-		return mayBeServer || slices.ContainsFunc(units, func(other registry.Unit) bool {
+		return mayBeServer || slices.ContainsFunc(units, func(other record.Unit) bool {
 			isRelated := u.Profile.Compose.Awaits(other.Name) || other.Profile.Compose.Awaits(u.Name)
 			return isRelated && hasChange(other)
 		})

@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -120,7 +120,7 @@ func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
 		return nil
 	}
 	for _, v := range profile.Volumes {
-		isRecorded := slices.ContainsFunc(cp.cluster.volumes, func(r registry.Volume) bool { return !r.Forgotten && within(r.Name, v.Name) })
+		isRecorded := slices.ContainsFunc(cp.cluster.volumes, func(r record.Volume) bool { return !r.Forgotten && within(r.Name, v.Name) })
 		mustExist := slices.Contains(profile.Paths, v.Name) || slices.Contains(external, v.Name)
 		if mustExist && !isRecorded {
 			wanted = append(wanted, wantedVolume{Volume: v, service: u, mayCreate: slices.Contains(u.File.Values(composefile.Section, "Create"), v.Source)})

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -177,7 +178,7 @@ func TestASiteThatIsSimplyDownIsNotHeld(t *testing.T) {
 	for name, fault := range map[string]func(*world){
 		"a crash":        func(w *world) { w.setBroken("m1", true) },
 		"a dead machine": func(w *world) { w.powerOff("m1") },
-		"a stop":         func(w *world) { w.ok(w.reg.SetDesiredState(w.Context(), "web.service", registry.Loaded)) },
+		"a stop":         func(w *world) { w.ok(w.reg.SetDesiredState(w.Context(), "web.service", record.Loaded)) },
 		"a restart of a site that is down": func(w *world) {
 			w.setBroken("m1", true)
 			time.Sleep(time.Minute)

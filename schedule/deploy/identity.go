@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -120,12 +120,12 @@ func (f Folder) freeName(byName map[string][]string) (name, origin string) {
 }
 
 // isOfProject reports whether a unit is a service of the Compose project that has the name of the folder.
-func (f Folder) isOfProject(u registry.Unit) bool {
+func (f Folder) isOfProject(u record.Unit) bool {
 	return f.Name != "" && projectOf(u) == f.Name
 }
 
 // projectOf returns the Compose project of a unit, or "". The service of an earlier release has only a label.
-func projectOf(u registry.Unit) string {
+func projectOf(u record.Unit) string {
 	labels := u.File.Values("Container", "Label")
 	for _, label := range labels {
 		if name, ok := strings.CutPrefix(label, "com.docker.compose.project="); ok && composefile.IsService(labels) {
@@ -168,12 +168,12 @@ func (c cluster) warnAboutSpared(doubtful []string) (warnings []Warning) {
 
 // checkStranger refuses to prune a whole application for a folder that may have its name only by chance. A common
 // unit, common data or PlanOptions.Application shows that they are one.
-func (c cluster) checkStranger(f Folder, o PlanOptions, next []registry.Unit) error {
+func (c cluster) checkStranger(f Folder, o PlanOptions, next []record.Unit) error {
 	if !o.Prune || o.Application != "" {
 		return nil
 	}
 	isContinued := func(name string) bool {
-		hasItsData := func(u registry.Unit) bool { return firstCommon(writtenData(c.units[name]), writtenData(u)) != "" }
+		hasItsData := func(u record.Unit) bool { return firstCommon(writtenData(c.units[name]), writtenData(u)) != "" }
 		return f.has(name) || slices.ContainsFunc(next, hasItsData)
 	}
 	byName := c.applications()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -28,11 +29,11 @@ func (w *world) launchMany(n int) (names []string) {
 	before, err := deploy.Launch(w.Context(), w.client, names)
 	w.ok(err)
 	for i, name := range names {
-		if uploaded[i].Name != name || before[i].Name != name || before[i].DesiredState != registry.Inactive {
+		if uploaded[i].Name != name || before[i].Name != name || before[i].DesiredState != record.Inactive {
 			w.Fatalf("result %d: got %s and %+v, want the inactive %s", i, uploaded[i].Name, before[i], name)
 		}
 	}
-	deploy.WaitForMost(w.Context(), w.client, names, registry.Launched)
+	deploy.WaitForMost(w.Context(), w.client, names, record.Launched)
 	w.ok(deploy.Wait(w.Context(), w.client, names, deploy.WaitOptions{}))
 	return names
 }
@@ -55,7 +56,7 @@ func (w *world) wantQuiet(when string, names []string) {
 	starts := maps.Clone(w.starts)
 	w.mu.Unlock()
 	for _, name := range names {
-		if u, err := w.reg.Unit(w.Context(), name); err != nil || u.ActualState != registry.Launched || starts[name] != 1 {
+		if u, err := w.reg.Unit(w.Context(), name); err != nil || u.ActualState != record.Launched || starts[name] != 1 {
 			w.Errorf("%s: %s is %s after %d starts, want launched after one; error %v", when, name, u.ActualState, starts[name], err)
 		}
 	}
@@ -113,7 +114,7 @@ func TestALongListReportsItsFirstFailure(t *testing.T) {
 	simulate(t, func(w *world) {
 		names := w.launchMany(20)
 		names[13], names[17] = "missing.service", "gone.service"
-		before, err := deploy.SetDesiredState(w.Context(), w.client, names, registry.Loaded)
+		before, err := deploy.SetDesiredState(w.Context(), w.client, names, record.Loaded)
 		if len(before) != 13 || err == nil || !strings.Contains(err.Error(), "missing.service") {
 			t.Errorf("got %d units and %v, want 13 and the error of missing.service", len(before), err)
 		}

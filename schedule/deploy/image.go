@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,7 +22,7 @@ func hasAdditions(f *unit.File) bool {
 }
 
 // stored returns a unit with the images of its last pull, and with its completion.
-func (c cluster) stored(name string) registry.Unit {
+func (c cluster) stored(name string) record.Unit {
 	if u, ok := c.pulled[name]; ok {
 		return u
 	}
@@ -53,7 +53,7 @@ type puller struct {
 
 // pull returns the file with the latest images, and a list of the images that are new for the unit. If no
 // image is new, it returns the file unchanged.
-func (p *puller) pull(ctx context.Context, old registry.Unit, u unit.Unit) (_ *unit.File, changed []unit.Image, err error) {
+func (p *puller) pull(ctx context.Context, old record.Unit, u unit.Unit) (_ *unit.File, changed []unit.Image, err error) {
 	uses := unit.ProfileOf(u.Name, u.File).Images
 	if len(uses) == 0 || unit.Name(u.Name).IsTemplate() {
 		return u.File, nil, nil
@@ -74,7 +74,7 @@ func (p *puller) pull(ctx context.Context, old registry.Unit, u unit.Unit) (_ *u
 }
 
 // newFor returns the images that a unit does not run yet.
-func (p *puller) newFor(ctx context.Context, old registry.Unit, images unit.Images) (changed []unit.Image, err error) {
+func (p *puller) newFor(ctx context.Context, old record.Unit, images unit.Images) (changed []unit.Image, err error) {
 	var present unit.Images
 	if old.Name != "" {
 		if present, err = p.client.Images(ctx, old.Name); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -346,14 +347,14 @@ func TestAStartAfterAPruneWaitsForTheImage(t *testing.T) {
 	simulate(t, func(w *world) {
 		const name = "app.container"
 		w.deploy("-- app.container --\n[Container]\nImage=x\n")
-		w.ok(w.client.SetDesiredState(w.Context(), name, registry.Loaded))
+		w.ok(w.client.SetDesiredState(w.Context(), name, record.Loaded))
 		time.Sleep(5 * time.Second)
 		machine := w.where(name)
 		w.locked(func() {
 			clear(w.local[machine])
 			w.lookTime = 10 * time.Second
 		})
-		w.ok(w.client.SetDesiredState(w.Context(), name, registry.Launched))
+		w.ok(w.client.SetDesiredState(w.Context(), name, record.Launched))
 		time.Sleep(5 * time.Second)
 		w.want(w.imagesOf("app"), "")
 		time.Sleep(10 * time.Second)

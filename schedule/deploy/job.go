@@ -9,7 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -21,9 +21,9 @@ func (f *Folder) makeJobs() error {
 	if !slices.ContainsFunc(f.Units, func(u Unit) bool { return unit.Name(u.Name).Suffix() == ".timer" }) {
 		return nil
 	}
-	var all []registry.Unit
+	var all []record.Unit
 	for _, u := range f.Units {
-		all = append(all, registry.Unit{Name: u.Name, File: u.File, Profile: unit.ProfileOf(u.Name, u.File)})
+		all = append(all, record.Unit{Name: u.Name, File: u.File, Profile: unit.ProfileOf(u.Name, u.File)})
 	}
 	for i, u := range all {
 		hasHook := u.File.Value("Service", "ExecStartPost") != "" // it would run after the end
@@ -51,7 +51,7 @@ func (f *Folder) makeJobs() error {
 
 // prune is destroy for a plan. It first lets the jobs finish that it would cut short.
 func (p *Plan) prune(ctx context.Context, c *api.Client, changes []Change, o WaitOptions) ([]Change, error) {
-	var doomed []registry.Unit
+	var doomed []record.Unit
 	for _, change := range changes {
 		if change.Verb != Destroy {
 			break
@@ -69,11 +69,11 @@ func (p *Plan) prune(ctx context.Context, c *api.Client, changes []Change, o Wai
 }
 
 // awaitJobs waits while a job runs that is doomed, or uses a doomed unit. It stops the doomed timers meanwhile.
-func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []registry.Unit, o WaitOptions) error {
+func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []record.Unit, o WaitOptions) error {
 	all := slices.Collect(maps.Values(p.before.units))
-	findJob := func(s api.Status) (job registry.Unit, machine string) {
+	findJob := func(s api.Status) (job record.Unit, machine string) {
 		for _, job := range all {
-			isCutShort := func(u registry.Unit) bool { return u.Name == job.Name || depends.Uses(job, u, all) }
+			isCutShort := func(u record.Unit) bool { return u.Name == job.Name || depends.Uses(job, u, all) }
 			job.DesiredState = s.Units[job.Name].DesiredState
 			for _, v := range s.Units[job.Name].Verdicts {
 				if depends.IsRunningJob(job, v, all) && slices.ContainsFunc(doomed, isCutShort) {
@@ -81,7 +81,7 @@ func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []registry.U
 				}
 			}
 		}
-		return registry.Unit{}, ""
+		return record.Unit{}, ""
 	}
 	status, err := c.Status(ctx)
 	if err != nil {
@@ -93,8 +93,8 @@ func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []registry.U
 	}
 	o.report(Event{Warning: &Warning{Text: "the prune " + depends.DescribeWait(job, c.MachineName(ctx, machine))}})
 	for _, u := range doomed {
-		if unit.Name(u.Name).Suffix() == ".timer" && u.DesiredState == registry.Launched {
-			if err := c.SetDesiredState(ctx, u.Name, registry.Loaded); err != nil {
+		if unit.Name(u.Name).Suffix() == ".timer" && u.DesiredState == record.Launched {
+			if err := c.SetDesiredState(ctx, u.Name, record.Loaded); err != nil {
 				return fmt.Errorf("stop %s: %w", u.Name, err)
 			}
 		}
@@ -108,7 +108,7 @@ func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []registry.U
 // reportFinishing names the jobs whose new file is not loaded yet.
 func reportFinishing(goals []goal, s api.Status, o WaitOptions) {
 	for _, g := range goals {
-		isRunning := slices.ContainsFunc(s.Units[g.Name].Verdicts, func(v registry.Verdict) bool { return v.Cause == registry.CauseJob })
+		isRunning := slices.ContainsFunc(s.Units[g.Name].Verdicts, func(v record.Verdict) bool { return v.Cause == record.CauseJob })
 		hasOldFile := slices.ContainsFunc(s.States[g.Name], func(state api.UnitState) bool { return state.Hash != g.Hash.String() })
 		if isRunning && hasOldFile {
 			o.report(Event{Finishing: g.Name})
@@ -119,9 +119,9 @@ func reportFinishing(goals []goal, s api.Status, o WaitOptions) {
 // ReturnToTimers follows [Launch] and [Wait], and takes the result of Launch. It sets each job of a timer back to
 // Loaded whose run has ended. As a launched unit, the job would run again after each reboot and each move.
 func ReturnToTimers(ctx context.Context, c *api.Client, before []api.Unit) error {
-	var jobs []registry.Unit
+	var jobs []record.Unit
 	for _, u := range before {
-		if stored, err := u.Stored(); err == nil && stored.Profile.Job && u.DesiredState == registry.Loaded {
+		if stored, err := u.Stored(); err == nil && stored.Profile.Job && u.DesiredState == record.Loaded {
 			jobs = append(jobs, stored)
 		}
 	}
@@ -137,16 +137,16 @@ func ReturnToTimers(ctx context.Context, c *api.Client, before []api.Unit) error
 		return fmt.Errorf("read the status: %w", err)
 	}
 	all := slices.Collect(maps.Values(state.units))
-	isOpen := func(v registry.Verdict) bool {
-		return v.Kind != registry.Finished && v.Kind != registry.Waiting && v.Kind != registry.Failing
+	isOpen := func(v record.Verdict) bool {
+		return v.Kind != record.Finished && v.Kind != record.Waiting && v.Kind != record.Failing
 	}
 	for _, job := range jobs {
-		hasTimer := slices.ContainsFunc(all, func(u registry.Unit) bool { return depends.IsTimerOf(u, job) })
+		hasTimer := slices.ContainsFunc(all, func(u record.Unit) bool { return depends.IsTimerOf(u, job) })
 		now := status.Units[job.Name]
-		if !hasTimer || now.DesiredState != registry.Launched || slices.ContainsFunc(now.Verdicts, isOpen) {
+		if !hasTimer || now.DesiredState != record.Launched || slices.ContainsFunc(now.Verdicts, isOpen) {
 			continue
 		}
-		if err := c.SetDesiredState(ctx, job.Name, registry.Loaded); err != nil {
+		if err := c.SetDesiredState(ctx, job.Name, record.Loaded); err != nil {
 			return fmt.Errorf("return %s to its timer: %w", job.Name, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -44,7 +44,7 @@ func job(runTime, more string) string {
 }
 
 // createJob adds a job, and does not wait for its end.
-func (w *world) createJob(text string, state registry.State) {
+func (w *world) createJob(text string, state record.State) {
 	f, err := unit.Parse(files(text)["job.service"].Data)
 	w.ok(err)
 	w.ok(w.reg.CreateUnit(w.Context(), "job.service", f, state))
@@ -64,7 +64,7 @@ func (w *world) wantJob(pattern string) {
 
 func TestTheLastRunOfAJobIsInTheStore(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.createJob(job("90s", ""), registry.Launched)
+		w.createJob(job("90s", ""), record.Launched)
 		w.wantJob("working running m1 1")
 		w.wantJob("finished success m1 1")
 		w.setBroken("m2", true)
@@ -78,7 +78,7 @@ func TestTheLastRunOfAJobIsInTheStore(t *testing.T) {
 func TestATerminatedJobHasSucceededOnlyIfItsFileSaysSo(t *testing.T) {
 	for more, want := range map[string]string{"": "interrupted", "[Service]\nSuccessExitStatus=143": "success"} {
 		simulate(t, func(w *world) {
-			w.createJob(job("1h", more), registry.Launched)
+			w.createJob(job("1h", more), record.Launched)
 			w.mu.Lock()
 			m := w.machines["m1"]
 			m.units["job.service"].ExitCode = 143
@@ -92,16 +92,16 @@ func TestATerminatedJobHasSucceededOnlyIfItsFileSaysSo(t *testing.T) {
 func TestAFailedRunOfATimerIsReportedAfterAFailOver(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(job("1s", "") + "\n-- job.timer --\n[Timer]\nOnCalendar=daily\n[X-Model]\nLoads=job.service")
-		record := func(result string) {
+		rec := func(result string) {
 			u, err := w.reg.Unit(w.Context(), "job.service")
 			w.ok(err)
-			w.ok(w.reg.SetRun(w.Context(), u, registry.JobRun{Machine: u.Machine, Hash: u.Hash.String(), Result: result}))
+			w.ok(w.reg.SetRun(w.Context(), u, record.JobRun{Machine: u.Machine, Hash: u.Hash.String(), Result: result}))
 		}
-		record("exit-code")
+		rec("exit-code")
 		w.powerOff(w.where("job.timer"))
 		time.Sleep(time.Minute)
 		w.want(w.notices(), ".the last run of job.service has failed on m. .exit-code..")
-		record(registry.JobSucceeded)
+		rec(record.JobSucceeded)
 		w.want(len(w.notices()), "0")
 	})
 }
@@ -138,7 +138,7 @@ func TestAJobStaysFinishedWhileSystemdSkipsItsStart(t *testing.T) {
 		w.ok(err)
 		for _, s := range []unit.State{{Active: "inactive", Sub: "dead", Pending: true}, {Active: "activating", Sub: "condition"}} {
 			s.Hash, s.Load = u.Hash, "loaded"
-			w.want(registry.Judge(u, registry.UnitState{Machine: "m1", State: s}, "").Kind, "finished")
+			w.want(record.Judge(u, record.UnitState{Machine: "m1", State: s}, "").Kind, "finished")
 		}
 	})
 }
@@ -146,7 +146,7 @@ func TestAJobStaysFinishedWhileSystemdSkipsItsStart(t *testing.T) {
 func TestOnlyAUserRepeatsAnInterruptedJob(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()
-		w.createJob(job("20s", "Once=yes"), registry.Launched)
+		w.createJob(job("20s", "Once=yes"), record.Launched)
 		w.powerOff("m1")
 		w.wantJob("failing interrupted m1 1")
 		w.ok(w.reg.RequestStart(w.Context(), "job.service"))
@@ -155,26 +155,26 @@ func TestOnlyAUserRepeatsAnInterruptedJob(t *testing.T) {
 }
 
 func TestOneStartRepeatsAJobThatAUserHasStopped(t *testing.T) {
-	for _, stopped := range []registry.State{registry.Loaded, registry.Inactive} {
+	for _, stopped := range []record.State{record.Loaded, record.Inactive} {
 		simulate(t, func(w *world) {
 			w.enableDisks()
-			w.createJob(job("20s", "Once=yes\n[X-Model]\nStopResult=exit-code"), registry.Launched)
-			set := func(state registry.State, want string) {
+			w.createJob(job("20s", "Once=yes\n[X-Model]\nStopResult=exit-code"), record.Launched)
+			set := func(state record.State, want string) {
 				w.Helper()
 				w.ok(w.client.SetDesiredState(w.Context(), "job.service", state))
 				w.wantJob(want)
 			}
 			set(stopped, "stopped interrupted m1 1")
-			set(registry.Launched, "finished success m1 2")
+			set(record.Launched, "finished success m1 2")
 			set(stopped, "stopped success m1 2")
-			set(registry.Launched, "finished success m1 2")
+			set(record.Launched, "finished success m1 2")
 		})
 	}
 }
 
 func TestALoadedJobCountsAsWorkingWhileItRuns(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.createJob(job("90s", ""), registry.Loaded)
+		w.createJob(job("90s", ""), record.Loaded)
 		w.mu.Lock()
 		u := w.machines["m1"].units["job.service"]
 		u.Pending, u.LastStart = true, time.Now() // as by a timer that has been stopped since
@@ -188,7 +188,7 @@ func TestALoadedJobCountsAsWorkingWhileItRuns(t *testing.T) {
 func TestADrainFailsOnceIfItInterruptsAJobForGood(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()
-		w.createJob(job("1h", "Once=yes"), registry.Launched)
+		w.createJob(job("1h", "Once=yes"), record.Launched)
 		w.want(w.client.Drain(w.Context(), "m1"), ".*interrupted.*")
 		w.ok(w.client.Drain(w.Context(), "m1"))
 		w.wantJob("failing interrupted m1 1")
@@ -198,7 +198,7 @@ func TestADrainFailsOnceIfItInterruptsAJobForGood(t *testing.T) {
 func TestAJobReportsItsSuccessAfterAPartition(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()
-		w.createJob(job("20s", "Once=yes"), registry.Launched)
+		w.createJob(job("20s", "Once=yes"), record.Launched)
 		w.setCut("m1", true)
 		w.wantJob("failing interrupted m1 1")
 		w.setCut("m1", false)
@@ -209,9 +209,9 @@ func TestAJobReportsItsSuccessAfterAPartition(t *testing.T) {
 func TestAJobThatHasNotRunKeepsItsRunInADrain(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()
-		w.createJob(job("1s", "Once=yes"), registry.Loaded)
+		w.createJob(job("1s", "Once=yes"), record.Loaded)
 		w.ok(w.client.Drain(w.Context(), "m1"))
-		w.ok(w.client.SetDesiredState(w.Context(), "job.service", registry.Launched))
+		w.ok(w.client.SetDesiredState(w.Context(), "job.service", record.Launched))
 		w.wantJob("finished success m[23] 1")
 	})
 }
@@ -224,7 +224,7 @@ func TestADrainWaitsForAJobWithinALimit(t *testing.T) {
 	} {
 		simulate(t, func(w *world) {
 			w.enableDisks()
-			w.createJob(c.text, registry.Launched)
+			w.createJob(c.text, record.Launched)
 			begin := time.Now()
 			w.ok(w.client.Drain(w.Context(), "m1"))
 			w.want(time.Since(begin).Round(time.Minute), c.takes)

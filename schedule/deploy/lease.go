@@ -2,21 +2,21 @@ package deploy
 
 import (
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // leaseSoleWriter is the default of AtMostOnce=. Without the lease, a machine that is cut off would go on writing a
 // network volume while the unit starts elsewhere. The instances of a template are replicas, unless each has its own volume.
-func leaseSoleWriter(next, stored registry.Unit) safeDefault {
+func leaseSoleWriter(next, stored record.Unit) safeDefault {
 	name := unit.Name(next.Name)
 	if next.Profile.NetworkVolumes == nil || !name.RunsProcesses() {
 		return safeDefault{}
 	}
-	var replicas []registry.Unit
+	var replicas []record.Unit
 	if name.IsTemplate() || name.Instance() != "" {
 		for _, instance := range []string{"1", "2"} {
-			u, _ := registry.Unit{Name: name.Prefix() + "@" + instance + name.Suffix()}.WithFile(next.File) // only its profile counts
+			u, _ := record.Unit{Name: name.Prefix() + "@" + instance + name.Suffix()}.WithFile(next.File) // only its profile counts
 			replicas = append(replicas, u)
 		}
 		next = replicas[0]
@@ -35,9 +35,9 @@ func leaseSoleWriter(next, stored registry.Unit) safeDefault {
 	return d
 }
 
-func parseUnits(units []Unit) (all []registry.Unit) {
+func parseUnits(units []Unit) (all []record.Unit) {
 	for _, u := range units {
-		parsed, _ := registry.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File) // Read has checked it
+		parsed, _ := record.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File) // Read has checked it
 		all = append(all, parsed)
 	}
 	return all

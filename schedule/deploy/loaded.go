@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ type imageChooser struct {
 	puller
 	cluster cluster
 	pulls   bool
-	loaded  []registry.LoadedImage
+	loaded  []record.LoadedImage
 }
 
 func newImageChooser(ctx context.Context, client *api.Client, c cluster, pulls bool) (*imageChooser, error) {
@@ -65,7 +65,7 @@ func (ch *imageChooser) namedImages(u unit.Unit) unit.Images {
 		return named
 	}
 	for _, use := range unit.ProfileOf(u.Name, u.File).Images {
-		i := slices.IndexFunc(ch.loaded, func(l registry.LoadedImage) bool { return l.Matches(use.Name) })
+		i := slices.IndexFunc(ch.loaded, func(l record.LoadedImage) bool { return l.Matches(use.Name) })
 		if i >= 0 && !named[use.Name].IsOwn() {
 			named[use.Name] = ch.loaded[i].Image
 		}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -15,7 +15,7 @@ import (
 func (w *world) load(name, digit string) {
 	id := strings.Repeat(digit, 64)
 	image := unit.Image{Repository: name, ID: id, IDs: map[string]string{"amd64": id}}
-	w.ok(w.reg.SetLoadedImage(w.Context(), registry.LoadedImage{Name: name, Image: image, Time: time.Now()}))
+	w.ok(w.reg.SetLoadedImage(w.Context(), record.LoadedImage{Name: name, Image: image, Time: time.Now()}))
 }
 
 // ownImages returns the first digit of each image that the cluster needs.

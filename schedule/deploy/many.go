@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -67,7 +68,7 @@ func UploadAll(ctx context.Context, c *api.Client, paths []string, o UploadOptio
 // SetDesiredState changes the desired state of units, and returns them as they were before. A unit that is
 // launched already starts again where it has stopped or failed. After an error, the result has the units
 // before the one that has failed. In a long list, some later units may be changed, too.
-func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired registry.State) ([]api.Unit, error) {
+func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired record.State) ([]api.Unit, error) {
 	before, err := forAll(names, true, func(name string) (api.Unit, error) {
 		switch u, err := c.Unit(ctx, name); {
 		case errors.Is(err, registry.ErrUnitNotFound):
@@ -76,7 +77,7 @@ func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired
 			return u, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)
 		case u.DesiredState != desired:
 			return u, c.SetDesiredState(ctx, name, desired)
-		case desired == registry.Launched:
+		case desired == record.Launched:
 			return u, c.RequestStart(ctx, name)
 		default:
 			return u, nil
@@ -95,7 +96,7 @@ func Launch(ctx context.Context, c *api.Client, names []string) (before []api.Un
 		if calls++; calls <= len(before) {
 			return nil
 		}
-		some, err := SetDesiredState(ctx, c, names[len(before):min(len(before)+64, len(names))], registry.Launched)
+		some, err := SetDesiredState(ctx, c, names[len(before):min(len(before)+64, len(names))], record.Launched)
 		before = append(before, some...)
 		return err
 	})
@@ -105,7 +106,7 @@ func Launch(ctx context.Context, c *api.Client, names []string) (before []api.Un
 // WaitForMost waits until only a few of the units lack an actual state, or none has reached it for two
 // seconds. Call it before [WaitForState] for each of many units: each of those waits ends with a read of the
 // whole cluster. It leaves all errors to that function.
-func WaitForMost(ctx context.Context, c *api.Client, names []string, state registry.State) {
+func WaitForMost(ctx context.Context, c *api.Client, names []string, state record.State) {
 	if len(names) <= fewUnits {
 		return
 	}

@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // This file checks the units on networks with Driver=overlay against each other.
 
-func (p *Plan) checkNetworks(c cluster, changed, folder []registry.Unit) error {
+func (p *Plan) checkNetworks(c cluster, changed, folder []record.Unit) error {
 	for _, u := range changed {
 		warnings, err := c.checkNetworks(p.units[u.Name], u, folder)
 		if p.Warnings = distinct.Append(p.Warnings, warnings...); err != nil {
@@ -27,8 +27,8 @@ func (p *Plan) checkNetworks(c cluster, changed, folder []registry.Unit) error {
 
 // checkNetworks compares a new or changed unit with the other units of its folder and of the cluster.
 // It refuses a name for which a container could get the address of another application.
-func (c cluster) checkNetworks(source Unit, u registry.Unit, folder []registry.Unit) (warnings []Warning, err error) {
-	if u.DesiredState == registry.Inactive || len(u.Profile.Networks)+len(u.Profile.Shares) == 0 {
+func (c cluster) checkNetworks(source Unit, u record.Unit, folder []record.Unit) (warnings []Warning, err error) {
+	if u.DesiredState == record.Inactive || len(u.Profile.Networks)+len(u.Profile.Shares) == 0 {
 		return nil, nil
 	}
 	others, inFolder := slices.Clone(folder), map[string]bool{}
@@ -41,7 +41,7 @@ func (c cluster) checkNetworks(source Unit, u registry.Unit, folder []registry.U
 		}
 	}
 	for _, other := range others {
-		if other.Name == u.Name || other.DesiredState == registry.Inactive {
+		if other.Name == u.Name || other.DesiredState == record.Inactive {
 			continue
 		}
 		const advice = "%s is the name of the container of %s, and Podman would also give it to the network %s, where it means %s: rename that container, and add NetworkAlias=%[1]s"
@@ -51,7 +51,7 @@ func (c cluster) checkNetworks(source Unit, u registry.Unit, folder []registry.U
 		if name, network := leak(other, u); name != "" {
 			return nil, errors.New(source.warnAtName(name, fmt.Sprintf(advice, name, other.Name, network, u.Name)).String())
 		}
-		for _, pair := range [][2]registry.Unit{{u, other}, {other, u}} {
+		for _, pair := range [][2]record.Unit{{u, other}, {other, u}} {
 			for _, link := range pair[1].Profile.Shares {
 				if link.Key == "Network" && networkOf(pair[0], link.Name).Overlay {
 					warnings = append(warnings, source.warn("Network", "", fmt.Sprintf(
@@ -66,7 +66,7 @@ func (c cluster) checkNetworks(source Unit, u registry.Unit, folder []registry.U
 		}
 		for _, link := range u.Profile.Needs {
 			if n.Overlay && link.IsRequired() && !other.Global() && slices.Contains(other.Profile.Names, link.Name) {
-				t := registry.Tie{Unit: u.Name, Other: other.Name, Key: link.Key, Value: link.Source, State: registry.TieHolds}
+				t := record.Tie{Unit: u.Name, Other: other.Name, Key: link.Key, Value: link.Source, State: record.TieHolds}
 				warnings = append(warnings, source.warn(link.Key, link.Source, t.String()+"; "+t.Advice()))
 			}
 		}
@@ -75,7 +75,7 @@ func (c cluster) checkNetworks(source Unit, u registry.Unit, folder []registry.U
 }
 
 // leak returns a name of one unit that would hide the same name of the other unit, and the network of the latter.
-func leak(from, to registry.Unit) (name, network string) {
+func leak(from, to record.Unit) (name, network string) {
 	for _, n := range from.Profile.Networks {
 		for _, m := range to.Profile.Networks {
 			if name := firstCommon(n.Exposed, m.Names); name != "" && (n.Overlay || m.Overlay) && networkOf(from, m.Name).Name == "" {
@@ -87,7 +87,7 @@ func leak(from, to registry.Unit) (name, network string) {
 }
 
 // networkOf returns the named network of a unit, or the zero value.
-func networkOf(u registry.Unit, name string) unit.Network {
+func networkOf(u record.Unit, name string) unit.Network {
 	if i := slices.IndexFunc(u.Profile.Networks, func(n unit.Network) bool { return n.Name == name }); i >= 0 {
 		return u.Profile.Networks[i]
 	}
@@ -95,7 +95,7 @@ func networkOf(u registry.Unit, name string) unit.Network {
 }
 
 // sharedOverlay returns a network of u with Driver=overlay that the other unit is on, or the zero value.
-func sharedOverlay(u, other registry.Unit) unit.Network {
+func sharedOverlay(u, other record.Unit) unit.Network {
 	for _, n := range u.Profile.Networks {
 		if n.Overlay && networkOf(other, n.Name).Overlay {
 			return n
@@ -105,7 +105,7 @@ func sharedOverlay(u, other registry.Unit) unit.Network {
 }
 
 // warnAboutOrder is for a unit that starts after another one, which it reaches on any machine.
-func (u Unit) warnAboutOrder(next, other registry.Unit) []Warning {
+func (u Unit) warnAboutOrder(next, other record.Unit) []Warning {
 	// With a shorter delay, systemd gives up after five starts in ten seconds.
 	if next.Profile.Job || next.Profile.RestartDelay > 2*time.Second || !slices.ContainsFunc(next.Profile.After, func(name string) bool { return slices.Contains(other.Profile.Names, name) }) {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -72,7 +72,7 @@ func (d *poolDisk) Discard(ctx context.Context, v unit.Volume) error {
 	return d.Delete(ctx, "fetched "+transfer.Folder(v.Name))
 }
 
-func (d *poolDisk) Install(ctx context.Context, v unit.Volume, _ []registry.Volume) error {
+func (d *poolDisk) Install(ctx context.Context, v unit.Volume, _ []record.Volume) error {
 	mark := epoch.New(time.Now())
 	err := d.use("fetched "+transfer.Folder(v.Name), func(t *tree) error {
 		d.plain.Rows[v.Name] = t.Rows[v.Name]

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -47,7 +48,7 @@ type Change struct {
 	Verb Verb
 	Unit string
 	// Leaves is the data that stays on the machines after Destroy.
-	Leaves []registry.Volume
+	Leaves []record.Volume
 	// Images are the new images that PlanOptions.Pull has found, or that Apply has built.
 	Images []unit.Image
 
@@ -92,10 +93,10 @@ type PlanOptions struct {
 
 // cluster is what a plan knows about the cluster.
 type cluster struct {
-	units   map[string]registry.Unit // a template without its number of instances, and no file with the images of a pull or a completion
-	pulled  map[string]registry.Unit // the units with such additions
-	scales  map[string]int           // these numbers
-	volumes []registry.Volume
+	units   map[string]record.Unit // a template without its number of instances, and no file with the images of a pull or a completion
+	pulled  map[string]record.Unit // the units with such additions
+	scales  map[string]int         // these numbers
+	volumes []record.Volume
 	pruned  []string
 
 	former, doubtful []string // the results of leftovers, with or without Prune
@@ -108,7 +109,7 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	if err != nil {
 		return c, fmt.Errorf("list units: %w", err)
 	}
-	c.units, c.pulled, c.scales = map[string]registry.Unit{}, map[string]registry.Unit{}, map[string]int{}
+	c.units, c.pulled, c.scales = map[string]record.Unit{}, map[string]record.Unit{}, map[string]int{}
 	for _, u := range units {
 		c.isHidden = c.isHidden || u.HiddenHash != ""
 		c.units[u.Name], _ = u.Stored()             // an invalid file differs from each file of a folder
@@ -235,25 +236,25 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		return nil, err
 	}
 	p.Warnings = distinct.Append(p.Warnings, p.completer.warnings...)
-	var parsed, changed []registry.Unit
+	var parsed, changed []record.Unit
 	for i, u := range slices.Concat(units, followers) {
 		var images []unit.Image
 		old := c.stored(u.Name)
-		changeTo := func(next registry.Unit) Change { return compare(old, next, status.Units[u.Name], rollouts) }
+		changeTo := func(next record.Unit) Change { return compare(old, next, status.Units[u.Name], rollouts) }
 		if !slices.ContainsFunc(guests, func(guest Unit) bool { return guest.Name == u.Name }) { // a guest keeps its images
 			if u.File, images, err = p.builds.choose(ctx, u, changeTo); err != nil {
 				return nil, err
 			}
 		}
 		u.File = p.completer.complete(u.Name, u.File)
-		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
+		next, err := record.Unit{Name: u.Name}.WithFile(u.File)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", u.Name, err)
 		}
-		mayWork := status.Units[u.Name].Verdict.Kind == registry.Working || isOutdated(status.Units[u.Name])
-		isRunning := old.DesiredState == registry.Launched && mayWork
-		if u.DesiredState == registry.Loaded && isRunning && (!next.Profile.Job || old.Hash == next.Hash) {
-			u.DesiredState = registry.Launched // a user has started it, and Load would stop it
+		mayWork := status.Units[u.Name].Verdict.Kind == record.Working || isOutdated(status.Units[u.Name])
+		isRunning := old.DesiredState == record.Launched && mayWork
+		if u.DesiredState == record.Loaded && isRunning && (!next.Profile.Job || old.Hash == next.Hash) {
+			u.DesiredState = record.Launched // a user has started it, and Load would stop it
 			if next.Profile.Job {
 				p.runByHand = append(p.runByHand, u.Name)
 			}
@@ -261,7 +262,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		next.DesiredState, p.units[u.Name] = u.DesiredState, u
 		parsed = append(parsed, next)
 		if change := changeTo(next); change.Verb != "" {
-			change.Images, change.isLate = images, change.isLate || i >= len(units) && u.DesiredState != registry.Launched
+			change.Images, change.isLate = images, change.isLate || i >= len(units) && u.DesiredState != record.Launched
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
 			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
@@ -277,7 +278,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	p.Changes = append(slices.DeleteFunc(p.Changes, func(c Change) bool { return c.isLate }), late...)
 	for _, name := range c.pruned {
 		at := len(p.Changes)
-		if slices.ContainsFunc(changed, func(u registry.Unit) bool {
+		if slices.ContainsFunc(changed, func(u record.Unit) bool {
 			return u.Hash != c.stored(u.Name).Hash && isInTheWay(c.units[name], c.units[u.Name], u)
 		}) {
 			at = 0
@@ -302,7 +303,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	return p, nil
 }
 
-func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
+func (p *Plan) checkLevel(units []record.Unit, level int) (err error) {
 	seen := map[Warning]bool{} // units share a network
 	for _, u := range units {
 		if e, ok := errors.AsType[*unit.OptionError](cmp.Or(unit.CheckLevel(u.File, level), u.Options.CheckLevel(level))); ok {
@@ -322,22 +323,22 @@ func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
 }
 
 // compare returns the change of one unit. Its Verb is empty if there is none.
-func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Rollout) Change {
+func compare(old, next record.Unit, status api.UnitStatus, rollouts []api.Rollout) Change {
 	c := Change{Unit: next.Name}
 	isChanging := slices.ContainsFunc(rollouts, func(r api.Rollout) bool {
-		return r.Unit == next.Name && (r.Unfinished() || r.State == registry.RolloutFailed && r.PreviousHash != old.Hash.String())
+		return r.Unit == next.Name && (r.Unfinished() || r.State == record.RolloutFailed && r.PreviousHash != old.Hash.String())
 	})
 	switch {
 	case old.Hash == next.Hash && old.DesiredState == next.DesiredState && !isChanging:
-		c.isDown = next.DesiredState == registry.Launched && isDown(status)
+		c.isDown = next.DesiredState == record.Launched && isDown(status)
 		if c.isDown {
 			c.Verb = Start
 		}
-	case next.DesiredState == registry.Inactive:
+	case next.DesiredState == record.Inactive:
 		c.Verb, c.isLate = Submit, old.Name != "" && unit.Name(old.Name).IsTemplate()
-	case next.DesiredState == registry.Loaded:
+	case next.DesiredState == record.Loaded:
 		c.Verb = Load
-	case old.DesiredState == registry.Launched:
+	case old.DesiredState == record.Launched:
 		c.Verb = Replace
 	default:
 		c.Verb = Start
@@ -347,12 +348,12 @@ func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Roll
 
 // isDown reports whether a unit has stopped or failed on one of its machines.
 func isDown(status api.UnitStatus) bool {
-	return slices.ContainsFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Kind == registry.Stopped || v.Kind == registry.Failing })
+	return slices.ContainsFunc(status.Verdicts, func(v record.Verdict) bool { return v.Kind == record.Stopped || v.Kind == record.Failing })
 }
 
 // isInTheWay reports whether the change of a unit takes over a name, a frontend, a port or the data of a pruned one.
-func isInTheWay(pruned, old, next registry.Unit) bool {
-	takes := func(u registry.Unit) bool {
+func isInTheWay(pruned, old, next record.Unit) bool {
+	takes := func(u record.Unit) bool {
 		isBound := len(u.Profile.Volumes)+len(u.Profile.Shares) > 0 // else another machine may have the port free
 		return slices.ContainsFunc(pruned.Profile.Names, func(name string) bool { return slices.Contains(u.Profile.Names, name) }) ||
 			sharesFrontend(pruned, u) ||
@@ -466,9 +467,9 @@ func (p *Plan) send(ctx context.Context, c *api.Client, change Change) (err erro
 func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions, look lookFunc) error {
 	var goals []goal
 	for _, name := range slices.Sorted(maps.Keys(p.units)) {
-		if u := p.units[name]; u.DesiredState != registry.Inactive && !slices.Contains(p.runByHand, name) {
+		if u := p.units[name]; u.DesiredState != record.Inactive && !slices.Contains(p.runByHand, name) {
 			g := goal{}
-			g.Unit, _ = registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // NewPlan has checked it
+			g.Unit, _ = record.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // NewPlan has checked it
 			if changes[name].Verb == Start {
 				g.grace = o.graceOf(g.Unit)
 			}

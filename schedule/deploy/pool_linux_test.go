@@ -23,7 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -90,7 +90,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 			if m := w.machines[id]; fences[m] == nil { // a boot
 				fences[m], p.disks[id].shows = newGuards(m), map[string]string{}
 			}
-			cfg.Machine.Endpoint, cfg.Machine.Facts[registry.PoolFact], cfg.Machine.Facts[registry.ResticFact] = "https://"+id, "yes", "yes"
+			cfg.Machine.Endpoint, cfg.Machine.Facts[record.PoolFact], cfg.Machine.Facts[record.ResticFact] = "https://"+id, "yes", "yes"
 			k := copies.New(copies.Config{
 				Registry: cfg.Registry, Machine: cfg.Machine, Runner: cfg.Runner, Disk: p.disks[id], Transport: p.disks[id], Logger: cfg.Logger,
 				Answers: func(_ context.Context, endpoint string) bool { return p.reaches(id, endpoint[len("https://"):]) },

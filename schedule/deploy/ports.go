@@ -8,7 +8,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ import (
 
 // keepPortsPrivate closes the ports of databases and sites at public addresses. It does not ask whether the cluster has
 // such an address: the unit may later move to a new machine. See notePrivatePorts for its note.
-func keepPortsPrivate(next, _ registry.Unit) safeDefault {
+func keepPortsPrivate(next, _ record.Unit) safeDefault {
 	f, err := withOption(next.File, "PrivatePorts", "yes")
 	if err != nil {
 		return safeDefault{}
@@ -37,7 +37,7 @@ func keepsPorts(o unit.Options) bool {
 }
 
 // notePrivatePorts names the ports that the next file closes at the public addresses of the machines.
-func (u Unit) notePrivatePorts(next, stored registry.Unit, machines []registry.Machine) (notes []Warning) {
+func (u Unit) notePrivatePorts(next, stored record.Unit, machines []record.Machine) (notes []Warning) {
 	if !traffic.HasPublic(machines) {
 		return nil
 	}
@@ -70,8 +70,8 @@ func (u Unit) notePrivatePorts(next, stored registry.Unit, machines []registry.M
 }
 
 // askAboutPrivatePorts is notePrivatePorts for ReadUnit.
-func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.File, stored registry.Unit) ([]Warning, error) {
-	next, err := registry.Unit{Name: u.Name}.WithFile(f)
+func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.File, stored record.Unit) ([]Warning, error) {
+	next, err := record.Unit{Name: u.Name}.WithFile(f)
 	if err != nil || !keepsPorts(next.Options) {
 		return nil, err
 	}
@@ -79,7 +79,7 @@ func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.F
 	if err != nil {
 		return nil, fmt.Errorf("list machines: %w", err)
 	}
-	var machines []registry.Machine
+	var machines []record.Machine
 	for _, m := range all {
 		machines = append(machines, m.Stored())
 	}
@@ -87,14 +87,14 @@ func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.F
 }
 
 // losesTarget reports whether the machines would reach the target of a route only at a port that stays private.
-func losesTarget(u registry.Unit, r unit.Route, machines []registry.Machine) bool {
+func losesTarget(u record.Unit, r unit.Route, machines []record.Machine) bool {
 	isTarget := func(p unit.ContainerPort) bool { return p.OnMachine() == unit.Port{Number: r.Target} }
-	talksInPublic := func(m registry.Machine) bool { return sockets.IsPublic(m.PublicIP) }
+	talksInPublic := func(m record.Machine) bool { return sockets.IsPublic(m.PublicIP) }
 	return slices.ContainsFunc(u.Options.PrivatePorts, isTarget) && slices.ContainsFunc(machines, talksInPublic)
 }
 
 // admitOwn closes the private ports of a container to the containers of other applications.
-func admitOwn(next, stored registry.Unit) safeDefault {
+func admitOwn(next, stored record.Unit) safeDefault {
 	if !hasPrivatePorts(next) {
 		return safeDefault{}
 	}
@@ -107,7 +107,7 @@ func admitOwn(next, stored registry.Unit) safeDefault {
 }
 
 // hasPrivatePorts reports whether containers on other networks or machines reach ports that a unit does not publish.
-func hasPrivatePorts(u registry.Unit) bool {
+func hasPrivatePorts(u record.Unit) bool {
 	suffix := unit.Name(u.Name).Suffix()
 	isRoutePrivate := func(r unit.Route) bool { return r.Private }
 	switch {

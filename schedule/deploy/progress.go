@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Progress tells how far [Plan.Apply] has come with one launched unit.
 type Progress struct {
 	Unit    string
 	Stage   Stage
-	Verdict registry.Verdict
+	Verdict record.Verdict
 	// Message is that of the unit's rollout, if the plan has requested one.
 	Message string
 }
@@ -37,7 +37,7 @@ const (
 )
 
 func (p *Plan) launched() []string {
-	isResting := func(name string) bool { return p.units[name].DesiredState != registry.Launched }
+	isResting := func(name string) bool { return p.units[name].DesiredState != record.Launched }
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.units)), isResting)
 }
 
@@ -87,13 +87,13 @@ func (t *tracker) stageOf(name string) Stage {
 	switch {
 	case t.changes[name].Verb == "":
 		return Unchanged
-	case r.State == registry.RolloutPending:
+	case r.State == record.RolloutPending:
 		return Pending
-	case r.State == registry.RolloutUpdating:
+	case r.State == record.RolloutUpdating:
 		return OnTrial
-	case r.State == registry.RolloutFailed && isGoingBack:
+	case r.State == record.RolloutFailed && isGoingBack:
 		return RollingBack
-	case r.State == registry.RolloutFailed:
+	case r.State == record.RolloutFailed:
 		return RolledBack
 	case r.State == "" && !hasResult:
 		return OnTrial
@@ -111,8 +111,8 @@ func (t *tracker) awaitRollback(ctx context.Context, c *api.Client, p *Plan, o W
 	for _, name := range t.units {
 		g := goal{Unit: p.before.stored(name)}
 		g.Name = name
-		g.DesiredState = registry.Launched
-		if t.rollouts[name].State == registry.RolloutFailed && t.replaced[name] {
+		g.DesiredState = record.Launched
+		if t.rollouts[name].State == record.RolloutFailed && t.replaced[name] {
 			g.grace = o.graceOf(g.Unit)
 		}
 		goals = append(goals, g)
@@ -125,7 +125,7 @@ func (t *tracker) awaitRollback(ctx context.Context, c *api.Client, p *Plan, o W
 	return c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		waiting := map[string]bool{}
 		for _, g := range goals {
-			isOnItsWay := g.grace > 0 || s.Units[g.Name].Verdict.Kind == registry.Starting
+			isOnItsWay := g.grace > 0 || s.Units[g.Name].Verdict.Kind == record.Starting
 			if isOnItsWay && w.observe(g, s.Units[g.Name]) != nil {
 				waiting[g.Name] = true
 			}
@@ -146,7 +146,7 @@ func (t *tracker) awaitPreviousFiles(ctx context.Context, c *api.Client, limit t
 		left = nil
 		stepsNow := 0
 		for _, name := range t.units {
-			if r := t.rollouts[name]; r.State == registry.RolloutFailed && t.hasNewFile(r) {
+			if r := t.rollouts[name]; r.State == record.RolloutFailed && t.hasNewFile(r) {
 				left = append(left, name)
 				stepsNow += 1 + len(r.Machines)
 			}

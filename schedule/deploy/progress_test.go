@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -183,7 +183,7 @@ func TestAServiceStopsWhileTheOneThatItAwaitsStarts(t *testing.T) {
 			s, err := w.client.Status(w.Context())
 			w.ok(err)
 			app, web := s.Units["shop-app.container"].Verdict, s.Units["shop-web.container"].Verdict
-			overlaps = overlaps || !web.OK && !app.OK && app.Cause != registry.CauseFirstCheck
+			overlaps = overlaps || !web.OK && !app.OK && app.Cause != record.CauseFirstCheck
 		}
 		w.want(<-updated, "<nil>")
 		w.want(overlaps, "true")
@@ -213,7 +213,7 @@ func TestAServedUnitWorksAsSoonAsItListens(t *testing.T) {
 		w.powerOn("m1")
 		f, err := unit.Parse(files(servedWeb(1, "Ports=8080\nMachineID=m1"))["web@1.service"].Data)
 		w.ok(err)
-		w.ok(w.reg.CreateUnit(w.Context(), "web@1.service", f, registry.Launched))
+		w.ok(w.reg.CreateUnit(w.Context(), "web@1.service", f, record.Launched))
 		time.Sleep(7321 * time.Millisecond)
 		listens.Store(true)
 		time.Sleep(30 * time.Millisecond)

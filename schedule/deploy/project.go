@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -207,7 +207,7 @@ func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []s
 func (c cluster) warnAboutOrphans(leftovers []string, scope *runScope) (warnings []Warning) {
 	for _, name := range leftovers {
 		u := c.units[name]
-		if u.Profile.Compose.IsSet() && u.DesiredState == registry.Launched && scope == nil {
+		if u.Profile.Compose.IsSet() && u.DesiredState == record.Launched && scope == nil {
 			warnings = append(warnings, Warning{File: name, Text: "the project no longer starts this service, and it keeps running: to destroy it, add --prune"})
 		}
 	}

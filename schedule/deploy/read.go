@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -51,7 +52,7 @@ type Folder struct {
 type Unit struct {
 	quadlet.Entry
 	// DesiredState is Inactive for a template, and Loaded for a unit that must not run at once.
-	DesiredState registry.State
+	DesiredState record.State
 }
 
 // Warning is something that does not stop a deployment, but is probably not meant.
@@ -133,7 +134,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
 			return Unit{}, nil, err
 		}
-		state, units := cluster{units: map[string]registry.Unit{}}, []Unit{u}
+		state, units := cluster{units: map[string]record.Unit{}}, []Unit{u}
 		if err == nil {
 			state.units[name], _ = old.Stored() // an invalid file has no owner
 		}
@@ -142,7 +143,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 			return Unit{}, nil, err
 		}
 	}
-	next, _ := registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // check has accepted it
+	next, _ := record.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // check has accepted it
 	if len(e.Paths)+len(next.Profile.Networks) == 0 {
 		return u, warnings, nil
 	}
@@ -171,9 +172,9 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 // check finds the mistakes in the files of one unit.
 func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	e.File = withScale(e.File, 0) // the output of fleetctl cat has the number
-	u = Unit{e, registry.Launched}
+	u = Unit{e, record.Launched}
 	if unit.Name(e.Name).IsTemplate() {
-		u.DesiredState = registry.Inactive
+		u.DesiredState = record.Inactive
 	}
 	for _, s := range e.Sources {
 		found := slices.Concat(s.Warnings, checkKeys(s))
@@ -220,7 +221,7 @@ func (f *Folder) relate() error {
 	profiles, owners := map[string]unit.Profile{}, map[string]Unit{}
 	listens, triggered, wanted, hasInstall := map[string]bool{}, map[string]bool{}, map[string]bool{}, false
 	for _, u := range f.Units {
-		if u.DesiredState == registry.Inactive {
+		if u.DesiredState == record.Inactive {
 			continue
 		}
 		p := unit.ProfileOf(u.Name, u.File)
@@ -248,9 +249,9 @@ func (f *Folder) relate() error {
 	for i, u := range f.Units {
 		switch p := profiles[u.Name]; {
 		case triggered[p.Service] && !(listens[p.Service] && p.Installed):
-			f.Units[i].DesiredState = registry.Loaded
+			f.Units[i].DesiredState = record.Loaded
 		case p.Job && hasInstall && !p.Installed && !wanted[p.Service] && !wanted[u.Name]:
-			f.Units[i].DesiredState = registry.Loaded
+			f.Units[i].DesiredState = record.Loaded
 			f.Warnings = append(f.Warnings, u.warn("Type", "", "the job is only loaded, because it has no WantedBy=; to run it: fleetctl start "+u.Name))
 		}
 	}

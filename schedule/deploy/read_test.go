@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -164,7 +164,7 @@ func BenchmarkBundle(b *testing.B) {
 			for b.Loop() {
 				f, err := unit.Parse(stored)
 				if err == nil {
-					_, err = registry.Unit{Name: "dns.container"}.WithFile(f)
+					_, err = record.Unit{Name: "dns.container"}.WithFile(f)
 				}
 				if err != nil {
 					b.Fatal(err)

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 var (
@@ -22,9 +23,9 @@ var (
 // VolumeRecovery is a fail-over or a restore of the group of one volume.
 type VolumeRecovery struct {
 	// Volume is the record from before the recovery. Without a record, only Name and Machine are set.
-	Volume registry.Volume
+	Volume record.Volume
 	// Move is the plan with its Risks, or the result after a success.
-	Move registry.Move
+	Move record.Move
 	// Intact is true if [RestoreAll] has left the group alone, because its machine has the data.
 	Intact bool
 	// Newer are the units that have had a rollout since the restored data was saved. They may repeat the damage.
@@ -44,8 +45,8 @@ type RecoverOptions struct {
 // Recover plans a fail-over or a restore, asks o.Accept if it has risks, and carries it out on the planned
 // machine. q.From may be empty if only one machine has the volume. With q.DryRun it only plans.
 // Apart from [ErrRisky], the errors are those of [api.Client.RecoverVolume].
-func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverOptions) (VolumeRecovery, error) {
-	r := VolumeRecovery{Volume: registry.Volume{Name: q.Volume, Machine: q.From}}
+func Recover(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOptions) (VolumeRecovery, error) {
+	r := VolumeRecovery{Volume: record.Volume{Name: q.Volume, Machine: q.From}}
 	volumes, err := c.Volumes(ctx)
 	if err != nil {
 		return r, err
@@ -76,7 +77,7 @@ func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverO
 	if done.Batch != "" { // else a later move has replaced the record
 		r.Move = done
 	}
-	if q.Cause == registry.MoveRestore && q.Dir == "" && !q.Undo {
+	if q.Cause == record.MoveRestore && q.Dir == "" && !q.Undo {
 		r.Newer, r.NewerErr = newerUnits(ctx, c, r.Move)
 	}
 	return r, nil
@@ -97,17 +98,17 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			yield(VolumeRecovery{}, err)
 			return
 		}
-		var unsaved []registry.Volume
-		var tried, done []registry.Move
-		isIn := func(moves []registry.Move, v registry.Volume) bool {
-			return slices.ContainsFunc(moves, func(m registry.Move) bool { return m.From == v.Machine && m.From != m.To && m.Takes(v.Name) })
+		var unsaved []record.Volume
+		var tried, done []record.Move
+		isIn := func(moves []record.Move, v record.Volume) bool {
+			return slices.ContainsFunc(moves, func(m record.Move) bool { return m.From == v.Machine && m.From != m.To && m.Takes(v.Name) })
 		}
 		for _, v := range volumes {
 			_, isUp := status.Machines[v.Machine]
 			_, binds := v.Place()
 			g := groups.Of(v.Name, v.Machine)
 			isLost := binds && !isUp
-			isSavedInPlace := v.Backup.ID != "" && overview.Layout.Coverage(v) == registry.CoveredInPlace
+			isSavedInPlace := v.Backup.ID != "" && overview.Layout.Coverage(v) == layout.CoveredInPlace
 			r := VolumeRecovery{Volume: v}
 			var err error
 			switch {
@@ -121,7 +122,7 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			case isUp && g.Fault == "":
 				r.Intact = true
 			default:
-				q := registry.Recovery{Cause: registry.MoveRestore, Volume: v.Name, From: v.Machine}
+				q := record.Recovery{Cause: record.MoveRestore, Volume: v.Name, From: v.Machine}
 				q.At = at
 				r, err = Recover(ctx, c, q, o)
 				tried = append(tried, r.Move)
@@ -142,18 +143,18 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 }
 
 // onlyMachineOf returns the ID of the machine with a volume, or "" if there are none or several.
-func onlyMachineOf(name string, volumes []registry.Volume) string {
-	isOther := func(v registry.Volume) bool { return v.Name != name || v.Forgotten }
+func onlyMachineOf(name string, volumes []record.Volume) string {
+	isOther := func(v record.Volume) bool { return v.Name != name || v.Forgotten }
 	if found := slices.DeleteFunc(slices.Clone(volumes), isOther); len(found) == 1 {
 		return found[0].Machine
 	}
 	return ""
 }
 
-func newerUnits(ctx context.Context, c *api.Client, restore registry.Move) (names []string, err error) {
+func newerUnits(ctx context.Context, c *api.Client, restore record.Move) (names []string, err error) {
 	events, err := c.Events(ctx, restore.Group.Time)
 	for _, name := range restore.Units {
-		isRollout := func(e registry.Event) bool { return e.Kind == registry.EventRollout && e.Unit == name && !e.Problem }
+		isRollout := func(e record.Event) bool { return e.Kind == record.EventRollout && e.Unit == name && !e.Problem }
 		if slices.ContainsFunc(events, isRollout) {
 			names = append(names, name)
 		}

@@ -13,11 +13,12 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // wantRisks checks a dry run against this server, and against one that names no risks.
-func (p *pools) wantRisks(cause registry.MoveCause, dir, want string) {
+func (p *pools) wantRisks(cause record.MoveCause, dir, want string) {
 	p.Helper()
 	old := p.clientWithMoves(func(out http.ResponseWriter, r *http.Request, server http.Handler) {
 		reply := httptest.NewRecorder()
@@ -27,7 +28,7 @@ func (p *pools) wantRisks(cause registry.MoveCause, dir, want string) {
 		}
 		fmt.Fprint(out, strings.Replace(reply.Body.String(), `"risks"`, `"unknown"`, 1))
 	})
-	q := registry.Recovery{Cause: cause, Volume: "rows", From: "m1", DryRun: true}
+	q := record.Recovery{Cause: cause, Volume: "rows", From: "m1", DryRun: true}
 	q.Dir = dir
 	m, err := p.client.RecoverVolume(p.Context(), q, nil)
 	p.ok(err)
@@ -60,11 +61,11 @@ func TestADryRunNamesTheRisks(t *testing.T) {
 				p.open(c.options)
 				p.enableBackups()
 				time.Sleep(time.Minute) // the copy becomes newer than the backup
-				p.wantRisks(registry.MoveRestore, "", "")
+				p.wantRisks(record.MoveRestore, "", "")
 				p.powerOff("m1")
 				time.Sleep(time.Minute)
-				p.wantRisks(registry.MoveFailover, "", c.failover)
-				p.wantRisks(registry.MoveRestore, "", c.restore)
+				p.wantRisks(record.MoveFailover, "", c.failover)
+				p.wantRisks(record.MoveRestore, "", c.restore)
 			})
 		})
 	}
@@ -74,14 +75,14 @@ func TestARecoveryFindsTheMachineOfItsVolume(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")
 		p.enableBackups()
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", DryRun: true}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", DryRun: true}
 		r, err := deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{})
 		p.ok(err)
 		p.want(r.Move.From, "m1")
 		q.From = "attic"
 		_, err = deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{})
 		p.want(err, `.*volume rows has no record on a machine with the ID "attic".*`)
-		_, err = deploy.Recover(p.limited(), p.client, registry.Recovery{Cause: q.Cause, Volume: "rosw"}, deploy.RecoverOptions{})
+		_, err = deploy.Recover(p.limited(), p.client, record.Recovery{Cause: q.Cause, Volume: "rosw"}, deploy.RecoverOptions{})
 		p.want(err, ".*no volume has the name rosw.*")
 	})
 }
@@ -93,8 +94,8 @@ func TestADryRunNamesTheApplicationsOfAGroup(t *testing.T) {
 		p.folderName = "wiki"
 		p.deploy(wiki + "[Unit]\nRequires=db.service\n")
 		p.enableBackups()
-		p.wantRisks(registry.MoveRestore, "", "shared-data shop wiki")
-		p.wantRisks(registry.MoveRestore, "/files", "")
+		p.wantRisks(record.MoveRestore, "", "shared-data shop wiki")
+		p.wantRisks(record.MoveRestore, "/files", "")
 	})
 }
 
@@ -137,7 +138,7 @@ func TestOnlyLostDataComesBackWithoutItsImage(t *testing.T) {
 		p.open("Copies=1")
 		p.enableBackups()
 		p.locked(func() { p.isDown = true }) // only m1 has the image
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", To: "m2"}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1", To: "m2"}
 		_, err := p.client.RecoverVolume(p.limited(), q, nil)
 		p.want(err, ".*failed: db.container cannot be prepared: no such image")
 		p.wantWhole("m1")

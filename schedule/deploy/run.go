@@ -13,7 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -122,7 +123,7 @@ func (f Folder) projectName() string {
 }
 
 // findDeployed returns the unit of a service as it is stored. The project may be "".
-func (c cluster) findDeployed(project, service string) (registry.Unit, error) {
+func (c cluster) findDeployed(project, service string) (record.Unit, error) {
 	var found, projects, known []string
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		s := c.units[name].Profile.Compose
@@ -138,19 +139,19 @@ func (c cluster) findDeployed(project, service string) (registry.Unit, error) {
 	}
 	switch {
 	case len(found) > 1:
-		return registry.Unit{}, fmt.Errorf("the projects %s have the service %s: add --name", strings.Join(projects, " and "), service)
+		return record.Unit{}, fmt.Errorf("the projects %s have the service %s: add --name", strings.Join(projects, " and "), service)
 	case len(found) == 1:
 		return c.stored(found[0]), nil
 	case project == "":
-		return registry.Unit{}, fmt.Errorf("the service %q is %w", service, ErrNotDeployed)
+		return record.Unit{}, fmt.Errorf("the service %q is %w", service, ErrNotDeployed)
 	case known == nil:
-		return registry.Unit{}, fmt.Errorf("the project %s is %w", project, ErrNotDeployed)
+		return record.Unit{}, fmt.Errorf("the project %s is %w", project, ErrNotDeployed)
 	}
-	return registry.Unit{}, fmt.Errorf("the service %q is %w; the project %s has %v", service, ErrNotDeployed, project, known)
+	return record.Unit{}, fmt.Errorf("the service %q is %w; the project %s has %v", service, ErrNotDeployed, project, known)
 }
 
 // fromCluster returns a deployed service. Its tags may mean other images by now, so the file gets those that it runs.
-func (s runStart) fromCluster(ctx context.Context, service registry.Unit) (runSource, error) {
+func (s runStart) fromCluster(ctx context.Context, service record.Unit) (runSource, error) {
 	source := runSource{unit.Unit{Name: service.Name, File: service.File}, s.cluster.applicationOf(service.Name)}
 	if _, err := s.oneOff(source.Unit); err != nil {
 		return source, err
@@ -262,13 +263,13 @@ func (s runStart) startDependencies(ctx context.Context, service unit.ComposeSer
 		seen = append(seen, name)
 		all = append(all, u.Profile.Compose.DependsOn...)
 		status := s.status.Units[name]
-		hasEndedBefore := status.LastRun.Result == registry.JobSucceeded || status.LastRun.Result == registry.JobReleased
+		hasEndedBefore := status.LastRun.Result == record.JobSucceeded || status.LastRun.Result == record.JobReleased
 		isJob := u.Profile.Oneshot || hasEndedBefore
-		isStopped := status.Verdict.Kind == registry.Stopped
+		isStopped := status.Verdict.Kind == record.Stopped
 		switch {
 		case isStopped && !isJob:
 			stopped = append(stopped, name)
-		case status.Verdict.Kind == registry.Starting, status.Verdict.Cause == registry.CauseJob:
+		case status.Verdict.Kind == record.Starting, status.Verdict.Cause == record.CauseJob:
 			starting = append(starting, name)
 		case !status.Verdict.OK:
 			s.Wait.report(Event{Warning: &Warning{File: name, Text: "the service " + status.Verdict.String()}})
@@ -315,11 +316,11 @@ func (s runStart) oneOff(service unit.Unit) (unit.Unit, error) {
 }
 
 func (r *Run) start(ctx context.Context, f *unit.File, application string, o WaitOptions) error {
-	stored, err := registry.Unit{Name: r.Unit, DesiredState: registry.Launched}.WithFile(f)
+	stored, err := record.Unit{Name: r.Unit, DesiredState: record.Launched}.WithFile(f)
 	if err != nil {
 		return fmt.Errorf("%s: %w", r.Unit, err)
 	}
-	next := api.NewUnit(r.Unit, f, registry.Launched)
+	next := api.NewUnit(r.Unit, f, record.Launched)
 	next.Application = application
 	if err := r.client.PutUnit(ctx, next); err != nil {
 		return fmt.Errorf("start %s: %w", r.Unit, err)
@@ -358,10 +359,10 @@ func (s *runScope) narrow(units []Unit, c cluster) (narrowed []Unit) {
 	if s.isDeployed {
 		return slices.DeleteFunc(units, func(u Unit) bool { return u.Name != s.service })
 	}
-	parsed := map[string]registry.Unit{}
-	var all []registry.Unit
+	parsed := map[string]record.Unit{}
+	var all []record.Unit
 	for _, u := range units {
-		parsed[u.Name], _ = registry.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File) // Read has checked it
+		parsed[u.Name], _ = record.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File) // Read has checked it
 		all = append(all, parsed[u.Name])
 	}
 	needed := []string{s.service}
@@ -372,21 +373,21 @@ func (s *runScope) narrow(units []Unit, c cluster) (narrowed []Unit) {
 			}
 		}
 	}
-	group := registry.NewLayout(all, nil, nil).Group(s.service)
+	group := layout.New(all, nil, nil).Group(s.service)
 	for _, u := range units {
 		_, exists := c.units[u.Name]
 		switch {
 		case slices.Contains(needed, u.Name):
 			narrowed = append(narrowed, u)
 		case !exists && slices.Contains(group, u.Name) && choosesMachine(parsed[u.Name]):
-			u.DesiredState = registry.Loaded
+			u.DesiredState = record.Loaded
 			narrowed = append(narrowed, u)
 		}
 	}
 	return narrowed
 }
 
-func choosesMachine(u registry.Unit) bool {
+func choosesMachine(u record.Unit) bool {
 	hasRule := len(u.Options.Require) > 1 // each container requires Podman
 	return hasRule || u.Options.MachineID != "" || len(u.Options.MachineMetadata) > 0 || len(u.Profile.Paths) > 0
 }

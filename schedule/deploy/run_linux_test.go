@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -42,7 +43,7 @@ func withFleet(t *testing.T, test func(w *world, runner *unitmemory.Runner)) {
 		defer store.Close()
 		runner := unitmemory.New()
 		w := &world{T: t, reg: registry.New(store, registry.Config{SecretKey: secretKey})}
-		f, err := fleet.Open(t.Context(), fleet.Config{Registry: w.reg, Runner: runner, Machine: registry.Machine{ID: "m1"}})
+		f, err := fleet.Open(t.Context(), fleet.Config{Registry: w.reg, Runner: runner, Machine: record.Machine{ID: "m1"}})
 		w.ok(err)
 		defer f.Close()
 		listener := pipes{t.Context(), make(chan net.Conn)}
@@ -143,7 +144,7 @@ func TestARunUsesTheDeployedVersion(t *testing.T) {
 		w.want(w.deployed(), before)
 
 		t.Log("a stopped server starts with its deployed file, and a stopped job does not run again")
-		_, err = deploy.SetDesiredState(w.Context(), w.client, []string{"shop-db.container", "shop-migrate.container"}, registry.Loaded)
+		_, err = deploy.SetDesiredState(w.Context(), w.client, []string{"shop-db.container", "shop-migrate.container"}, record.Loaded)
 		w.ok(err)
 		time.Sleep(10 * time.Second)
 		w.runFile(deploy.Folder{}, "app", deploy.RunOptions{NoDeps: true})

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -61,7 +62,7 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 		return nil, err
 	}
 	p := &Plan{units: map[string]Unit{}, scales: map[string]int{}}
-	var changed []registry.Unit
+	var changed []record.Unit
 	for _, s := range scales {
 		template, err := c.findTemplate(s.Template)
 		switch _, isRepeated := p.scales[template.Name]; {
@@ -82,15 +83,15 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 				return nil, fmt.Errorf("%s would get an outdated file, because the rollout of %s has not ended: see fleetctl rollout status", name, rollouts[rolling].Unit)
 			}
 			if !exists {
-				if next, err = (registry.Unit{Name: name}).WithFile(c.version(name, template.File)); err != nil {
+				if next, err = (record.Unit{Name: name}).WithFile(c.version(name, template.File)); err != nil {
 					return nil, fmt.Errorf("%s: %w", name, err)
 				}
 			}
 			if exists && c.units[name].Hash != template.Hash {
 				p.Warnings = append(p.Warnings, Warning{File: name, Text: "keeps its file, which differs from " + template.Name + "; fleetctl apply gives all instances the same"})
 			}
-			next.DesiredState = registry.Launched
-			p.units[name] = Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: next.File}}, registry.Launched}
+			next.DesiredState = record.Launched
+			p.units[name] = Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: next.File}}, record.Launched}
 			if change := compare(c.stored(name), next, status.Units[name], nil); change.Verb != "" {
 				p.Changes, changed = append(p.Changes, change), append(changed, next)
 			}
@@ -132,13 +133,13 @@ func Instances(ctx context.Context, client *api.Client, template string) (int, e
 }
 
 // findTemplate returns the template that "web", "web@", "web.container" or "web@.container" means.
-func (c cluster) findTemplate(arg string) (registry.Unit, error) {
+func (c cluster) findTemplate(arg string) (record.Unit, error) {
 	n, hasType := unit.Name(unit.Mangle(arg)), unit.Mangle(arg) == arg
 	if err := unit.CheckName(string(n)); err != nil {
-		return registry.Unit{}, fmt.Errorf("%q is not the name of a template: %w", arg, err)
+		return record.Unit{}, fmt.Errorf("%q is not the name of a template: %w", arg, err)
 	}
 	if n.Instance() != "" {
-		return registry.Unit{}, fmt.Errorf("%s is an instance: give the name of its template, %s", arg, n.Prefix())
+		return record.Unit{}, fmt.Errorf("%s is an instance: give the name of its template, %s", arg, n.Prefix())
 	}
 	var found, templates []string
 	advice := "store it first with fleetctl submit or fleetctl apply"
@@ -157,9 +158,9 @@ func (c cluster) findTemplate(arg string) (registry.Unit, error) {
 	}
 	switch {
 	case len(found) > 1:
-		return registry.Unit{}, fmt.Errorf("%s can mean %s: give the whole name", arg, strings.Join(found, " or "))
+		return record.Unit{}, fmt.Errorf("%s can mean %s: give the whole name", arg, strings.Join(found, " or "))
 	case len(found) == 1 && c.units[found[0]].File == nil:
-		return registry.Unit{}, fmt.Errorf("the stored file of %s is invalid: submit it again", found[0])
+		return record.Unit{}, fmt.Errorf("the stored file of %s is invalid: submit it again", found[0])
 	case len(found) == 1:
 		return c.units[found[0]], nil
 	}
@@ -170,11 +171,11 @@ func (c cluster) findTemplate(arg string) (registry.Unit, error) {
 	if hasType {
 		missing += n.Suffix()
 	}
-	return registry.Unit{}, fmt.Errorf("the cluster has no template %s: %s", missing, advice)
+	return record.Unit{}, fmt.Errorf("the cluster has no template %s: %s", missing, advice)
 }
 
 // warnIfNameIsFixed finds instances that a machine would refuse to run beside each other.
-func warnIfNameIsFixed(template registry.Unit, instances int) []Warning {
+func warnIfNameIsFixed(template record.Unit, instances int) []Warning {
 	o := template.Options
 	if instances < 2 || o.MaxPerMachine == 1 || len(o.Conflicts)+len(o.Ports)+len(o.MachineMetadata) > 0 {
 		return nil
@@ -270,7 +271,7 @@ func (p *Plan) record(ctx context.Context, c *api.Client, choose func(stored, de
 	for _, name := range slices.Sorted(maps.Keys(p.scales)) {
 		f, stored, err := readTemplate(ctx, c, name)
 		if n := choose(stored, p.scales[name]); err == nil && n != stored {
-			err = c.PutUnit(ctx, api.NewUnit(name, withScale(f, n), registry.Inactive))
+			err = c.PutUnit(ctx, api.NewUnit(name, withScale(f, n), record.Inactive))
 		}
 		if err != nil {
 			return fmt.Errorf("record the number of instances in %s: %w", name, err)
@@ -335,7 +336,7 @@ func (c cluster) followers(folder []Unit, rollouts []api.Rollout) (all []Unit, w
 }
 
 // keepData adds the names that an instance has for its folders, as step 1 of nameData does.
-func keepData(old registry.Unit, template *unit.File) (*unit.File, error) {
+func keepData(old record.Unit, template *unit.File) (*unit.File, error) {
 	source := func(value string) string {
 		named, _, _ := strings.Cut(unit.Name(old.Name).Expand(strings.Trim(value, `"`)), ":")
 		return path.Clean(named)

@@ -13,7 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -48,7 +49,7 @@ type dataSearch struct {
 type foundVolume struct {
 	unit.Volume
 	user    string
-	machine registry.Machine
+	machine record.Machine
 }
 
 // searchResult is what a dataSearch has decided.
@@ -63,7 +64,7 @@ func (s *dataSearch) run(ctx context.Context, units map[string]Unit, changed []s
 	var wanted []foundVolume
 	for _, name := range changed {
 		u := after[name]
-		if u.DesiredState == registry.Inactive || u.Global() || u.Profile.Unpinned {
+		if u.DesiredState == record.Inactive || u.Global() || u.Profile.Unpinned {
 			continue
 		}
 		r.warnings = append(r.warnings, warnAboutLooseState(units[name], u)...)
@@ -80,12 +81,12 @@ func (s *dataSearch) run(ctx context.Context, units map[string]Unit, changed []s
 	if err != nil {
 		return r, err
 	}
-	var layout *registry.Layout
+	var l *layout.Layout
 	for _, w := range wanted {
-		if layout == nil {
-			layout = registry.NewLayout(sortedUnits(after), s.survey.machines, records)
+		if l == nil {
+			l = layout.New(sortedUnits(after), s.survey.machines, records)
 		}
-		q := s.newQuestion(units[w.user], w.Volume, after, layout, records)
+		q := s.newQuestion(units[w.user], w.Volume, after, l, records)
 		if q.isRecorded() {
 			continue
 		}
@@ -106,23 +107,23 @@ func (s *dataSearch) run(ctx context.Context, units map[string]Unit, changed []s
 		if !q.isConfined() { // else the engine records that machine
 			r.found = append(r.found, foundVolume{w.Volume, w.user, holder})
 		}
-		user := registry.VolumeUser{Unit: w.user, Source: w.Source}
-		records = append(records, registry.Volume{Name: w.Name, Machine: holder.ID, Users: []registry.VolumeUser{user}})
-		layout = nil
+		user := record.VolumeUser{Unit: w.user, Source: w.Source}
+		records = append(records, record.Volume{Name: w.Name, Machine: holder.ID, Users: []record.VolumeUser{user}})
+		l = nil
 	}
 	return r, refusals
 }
 
 // unitsAfter returns the units that the cluster will have, without their machines.
-func (s *dataSearch) unitsAfter(units map[string]Unit) map[string]registry.Unit {
-	after := map[string]registry.Unit{}
+func (s *dataSearch) unitsAfter(units map[string]Unit) map[string]record.Unit {
+	after := map[string]record.Unit{}
 	for name := range s.cluster.units {
 		if !slices.Contains(s.cluster.pruned, name) {
 			after[name] = s.cluster.stored(name)
 		}
 	}
 	for name, u := range units {
-		after[name], _ = registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // the caller has checked it
+		after[name], _ = record.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // the caller has checked it
 	}
 	for name, u := range after {
 		u.Machine = ""
@@ -140,8 +141,8 @@ func (s *dataSearch) bound(p unit.Profile) unit.Profile {
 	return p
 }
 
-func sortedUnits(byName map[string]registry.Unit) []registry.Unit {
-	return slices.SortedFunc(maps.Values(byName), func(a, b registry.Unit) int { return cmp.Compare(a.Name, b.Name) })
+func sortedUnits(byName map[string]record.Unit) []record.Unit {
+	return slices.SortedFunc(maps.Values(byName), func(a, b record.Unit) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // systemFolders are on each machine, and are no data of a unit.
@@ -149,15 +150,15 @@ var systemFolders = []string{"/etc", "/home", "/media", "/mnt", "/opt", "/root",
 
 // needsSearch reports whether a unit writes a volume for which it has no record. Only the machine knows the place of a
 // name with a variable.
-func needsSearch(records []registry.Volume, name string, v unit.Volume) bool {
+func needsSearch(records []record.Volume, name string, v unit.Volume) bool {
 	if v.ReadOnly || strings.ContainsAny(v.Name, "$%") || slices.Contains(systemFolders, v.Name) {
 		return false
 	}
-	return !slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && !r.Forgotten && r.UsedBy(name) })
+	return !slices.ContainsFunc(records, func(r record.Volume) bool { return r.Name == v.Name && !r.Forgotten && r.UsedBy(name) })
 }
 
 // ask completes the survey, and returns the present records.
-func (s *dataSearch) ask(ctx context.Context, wanted []foundVolume) (_ []registry.Volume, err error) {
+func (s *dataSearch) ask(ctx context.Context, wanted []foundVolume) (_ []record.Volume, err error) {
 	if s.survey == nil {
 		if s.survey, err = newSurvey(ctx, s.client); err != nil {
 			return nil, err
@@ -188,7 +189,7 @@ func placeOf(v unit.Volume) string {
 // record writes the records of the volumes that a search has found.
 func (r searchResult) record(ctx context.Context, c *api.Client) error {
 	for _, v := range r.found {
-		if err := c.AdoptVolume(ctx, v.Name, v.machine.ID, registry.VolumeUser{Unit: v.user, Source: v.Source}); err != nil {
+		if err := c.AdoptVolume(ctx, v.Name, v.machine.ID, record.VolumeUser{Unit: v.user, Source: v.Source}); err != nil {
 			const text = "record that %s has the data of %s: %w; if the machines run an older version, add MachineMetadata=hostname=%[1]s to %[4]s"
 			return fmt.Errorf(text, v.machine.Name(), v.Name, err, v.user)
 		}
@@ -197,7 +198,7 @@ func (r searchResult) record(ctx context.Context, c *api.Client) error {
 }
 
 // warnAboutLooseState finds the data that binds a unit only with Pin=first, as under fleetd.
-func warnAboutLooseState(source Unit, u registry.Unit) []Warning {
+func warnAboutLooseState(source Unit, u record.Unit) []Warning {
 	i := slices.IndexFunc(u.Profile.State, func(v unit.Volume) bool { return !v.ReadOnly })
 	if i < 0 || u.Options.MachineID != "" || len(u.Profile.Volumes) > 0 {
 		return nil
@@ -213,27 +214,27 @@ func warnAboutLooseState(source Unit, u registry.Unit) []Warning {
 type question struct {
 	*dataSearch
 	source  Unit
-	user    registry.Unit
+	user    record.Unit
 	volume  unit.Volume
-	after   map[string]registry.Unit
-	records []registry.Volume
+	after   map[string]record.Unit
+	records []record.Volume
 
-	home     string             // ID of the machine that has the other data of the unit's group, or ""
-	isChosen bool               // a rule of the group names one machine
-	allowed  []registry.Machine // the machines that are up, and may get the group
+	home     string           // ID of the machine that has the other data of the unit's group, or ""
+	isChosen bool             // a rule of the group names one machine
+	allowed  []record.Machine // the machines that are up, and may get the group
 }
 
-func (s *dataSearch) newQuestion(source Unit, v unit.Volume, after map[string]registry.Unit, l *registry.Layout, records []registry.Volume) question {
+func (s *dataSearch) newQuestion(source Unit, v unit.Volume, after map[string]record.Unit, l *layout.Layout, records []record.Volume) question {
 	q := question{dataSearch: s, source: source, user: after[source.Name], volume: v, after: after, records: records}
 	q.allowed = slices.Clone(s.survey.machines)
 	for _, name := range append(l.Group(source.Name), source.Name) {
 		rules := after[name].Schedulable()
 		q.home = cmp.Or(q.home, l.Home(name).Machine)
 		q.isChosen = q.isChosen || rules.MachineID != "" || len(rules.Metadata["hostname"]) == 1
-		q.allowed = slices.DeleteFunc(q.allowed, func(m registry.Machine) bool { return !allows(rules, m) })
+		q.allowed = slices.DeleteFunc(q.allowed, func(m record.Machine) bool { return !allows(rules, m) })
 	}
 	if q.home != "" {
-		q.allowed = slices.DeleteFunc(slices.Clone(s.survey.machines), func(m registry.Machine) bool { return m.ID != q.home })
+		q.allowed = slices.DeleteFunc(slices.Clone(s.survey.machines), func(m record.Machine) bool { return m.ID != q.home })
 	}
 	return q
 }
@@ -243,7 +244,7 @@ func (q question) isConfined() bool { return q.home != "" || q.isChosen }
 
 // isRecorded reports whether the record of another unit leads the unit to the data.
 func (q question) isRecorded() bool {
-	return slices.ContainsFunc(q.records, func(r registry.Volume) bool {
+	return slices.ContainsFunc(q.records, func(r record.Volume) bool {
 		return !r.Forgotten && q.volume.Overlaps(r.Name) && (r.Machine == q.home || r.UsedBy(q.user.Name))
 	})
 }
@@ -263,10 +264,10 @@ func (q question) about(text string) Warning {
 
 // decide applies the table of dataSearch. The holder is the zero value if any machine will do. Beside ErrEmptyStart,
 // the results are those for StartEmpty.
-func (q question) decide() (holder registry.Machine, remark string, refusal error) {
+func (q question) decide() (holder record.Machine, remark string, refusal error) {
 	name := q.volume.Name
 	holders, isShared := q.holders()
-	candidates := slices.DeleteFunc(slices.Clone(holders), func(m registry.Machine) bool { return !hasMachine(q.allowed, m.ID) })
+	candidates := slices.DeleteFunc(slices.Clone(holders), func(m record.Machine) bool { return !hasMachine(q.allowed, m.ID) })
 	doubt := q.doubt()
 	switch {
 	case isShared && len(candidates) == len(q.allowed):
@@ -299,7 +300,7 @@ func (q question) decide() (holder registry.Machine, remark string, refusal erro
 }
 
 // holders returns the machines that have files without a record. isShared is true if all have them from the network.
-func (q question) holders() (all []registry.Machine, isShared bool) {
+func (q question) holders() (all []record.Machine, isShared bool) {
 	isShared = true
 	for _, m := range q.survey.machines {
 		answer := q.survey.answers[m.ID][placeOf(q.volume)]
@@ -317,16 +318,16 @@ func (q question) holders() (all []registry.Machine, isShared bool) {
 
 // hasRecord reports whether the files of a machine are given up, or belong to a unit that is kept apart from this one.
 func (q question) hasRecord(machine string) bool {
-	return slices.ContainsFunc(q.records, func(r registry.Volume) bool {
+	return slices.ContainsFunc(q.records, func(r record.Volume) bool {
 		return r.Machine == machine && within(q.volume.Name, r.Name) && (r.Forgotten || isBinding(r))
 	})
 }
 
-func isBinding(r registry.Volume) bool {
-	return slices.ContainsFunc(r.Users, func(u registry.VolumeUser) bool { return !u.Free })
+func isBinding(r record.Volume) bool {
+	return slices.ContainsFunc(r.Users, func(u record.VolumeUser) bool { return !u.Free })
 }
 
-func (q question) isInDocker(m registry.Machine) bool {
+func (q question) isInDocker(m record.Machine) bool {
 	return slices.Contains(strings.Split(m.Facts[quadlet.DockerVolumesFact], ","), q.volume.Name)
 }
 
@@ -352,13 +353,13 @@ func (q question) doubt() string {
 // waitsForData reports whether no machine can start the unit before it has the volume, see findFolders.
 func (q question) waitsForData() bool {
 	mustExist := slices.Concat(q.user.Profile.Paths, q.user.File.Values(composefile.Section, "External"))
-	return slices.Contains(mustExist, q.volume.Name) && !slices.ContainsFunc(q.survey.machines, func(m registry.Machine) bool {
+	return slices.Contains(mustExist, q.volume.Name) && !slices.ContainsFunc(q.survey.machines, func(m record.Machine) bool {
 		return q.survey.answers[m.ID][q.volume.Name].Exists
 	})
 }
 
 // choiceOf returns the line that sends the unit to a machine.
-func (q question) choiceOf(m registry.Machine) string {
+func (q question) choiceOf(m record.Machine) string {
 	key, value := "MachineMetadata", "hostname="+m.Name()
 	if m.Facts["hostname"] == "" {
 		key, value = "MachineID", m.ID
@@ -369,7 +370,7 @@ func (q question) choiceOf(m registry.Machine) string {
 	return fmt.Sprintf("%s=%s in [X-Fleet]", key, value)
 }
 
-func (q question) refuseOtherMachine(holders []registry.Machine) error {
+func (q question) refuseOtherMachine(holders []record.Machine) error {
 	const text = "%s has files on %s, but %s; %w"
 	if q.home == "" {
 		return fmt.Errorf(text, q.volume.Name, namesOf(holders), "the rules of the unit, or of a tied one, lead elsewhere: change them, or bring the files", ErrEmptyStart)
@@ -383,7 +384,7 @@ func (q question) refuseOtherMachine(holders []registry.Machine) error {
 }
 
 func (q question) checkDocker() error {
-	owners := slices.DeleteFunc(slices.Clone(q.survey.machines), func(m registry.Machine) bool { return !q.isInDocker(m) })
+	owners := slices.DeleteFunc(slices.Clone(q.survey.machines), func(m record.Machine) bool { return !q.isInDocker(m) })
 	if len(owners) == 0 || q.volume.IsFolder() || q.user.HasDockerVolume() {
 		return nil
 	}
@@ -411,7 +412,7 @@ func (q question) checkLeftData() error {
 }
 
 // wayToUse tells how the unit gets the data of a record.
-func (q question) wayToUse(r registry.Volume, old registry.VolumeUser) string {
+func (q question) wayToUse(r record.Volume, old record.VolumeUser) string {
 	isService := q.user.Profile.Compose.IsSet()
 	switch {
 	case isService && !strings.Contains(r.Name, "/"):
@@ -430,7 +431,7 @@ func (q question) shownName() string {
 }
 
 // isRenamed reports whether the unit has had another name, from which the same folder has the name of its data.
-func (q question) isRenamed(r registry.Volume, old registry.VolumeUser) bool {
+func (q question) isRenamed(r record.Volume, old record.VolumeUser) bool {
 	isNamed := slices.ContainsFunc(q.source.Sources, func(s quadlet.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
 	isNew := q.cluster.units[q.user.Name].File == nil && unit.Name(q.user.Name).Instance() == ""
 	isSameFolder := q.volume.IsFolder() && old.Source == q.volume.Source && r.Name != q.volume.Name
@@ -448,7 +449,7 @@ func (q question) isRenamed(r registry.Volume, old registry.VolumeUser) bool {
 }
 
 // replaces reports whether the unit drops a volume that it had, or that it had under a former name.
-func (q question) replaces(r registry.Volume, old registry.VolumeUser) bool {
+func (q question) replaces(r record.Volume, old record.VolumeUser) bool {
 	before := q.cluster.stored(old.Unit)
 	hadVolume := slices.ContainsFunc(q.bound(before.Profile).Volumes, func(v unit.Volume) bool { return v.Name == r.Name })
 	if !hadVolume || !q.survey.hasAnswers() || q.isMounted(r) { // without answers, a machine may have the new volume
@@ -460,8 +461,8 @@ func (q question) replaces(r registry.Volume, old registry.VolumeUser) bool {
 }
 
 // isAlike reports whether two containers have the same image, and their mounts at the same paths.
-func isAlike(a, b registry.Unit) bool {
-	targets := func(u registry.Unit) []string {
+func isAlike(a, b record.Unit) bool {
+	targets := func(u record.Unit) []string {
 		own, _ := quadlet.MountTargets(unit.Unit{Name: u.Name, File: u.File})
 		return slices.Sorted(slices.Values(own))
 	}
@@ -469,7 +470,7 @@ func isAlike(a, b registry.Unit) bool {
 }
 
 // isMounted reports whether a unit that stays in its application mounts a volume.
-func (q question) isMounted(r registry.Volume) bool {
+func (q question) isMounted(r record.Volume) bool {
 	for name, u := range q.after {
 		if !slices.Contains(q.cluster.former, name) && slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool { return v.Overlaps(r.Name) }) {
 			return true
@@ -478,12 +479,12 @@ func (q question) isMounted(r registry.Volume) bool {
 	return false
 }
 
-func hasMachine(machines []registry.Machine, id string) bool {
-	return slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == id })
+func hasMachine(machines []record.Machine, id string) bool {
+	return slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == id })
 }
 
 // namesOf returns "m1, m3".
-func namesOf(machines []registry.Machine) string {
+func namesOf(machines []record.Machine) string {
 	var names []string
 	for _, m := range machines {
 		names = append(names, m.Name())
@@ -492,7 +493,7 @@ func namesOf(machines []registry.Machine) string {
 }
 
 // planSearch runs the search of a plan for the first time.
-func (p *Plan) planSearch(ctx context.Context, s *dataSearch, changed []registry.Unit) error {
+func (p *Plan) planSearch(ctx context.Context, s *dataSearch, changed []record.Unit) error {
 	p.search = s
 	for _, u := range changed {
 		p.searched = append(p.searched, u.Name)
@@ -533,7 +534,7 @@ func (u *uploader) findData(ctx context.Context, name string, f localFile) error
 	if err != nil {
 		return fmt.Errorf("read the status: %w", err)
 	}
-	source := Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}, registry.Launched}
+	source := Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}, record.Launched}
 	s := dataSearch{client: u.api, cluster: c, guardsData: status.GuardsData, startEmpty: u.startEmpty}
 	r, err := s.run(ctx, map[string]Unit{name: source}, []string{name})
 	u.Warnings = append(u.Warnings, r.warnings...)

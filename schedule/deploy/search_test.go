@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -143,7 +143,7 @@ func TestFoldersAndStateAreFoundToo(t *testing.T) {
 
 func TestAUnitThatWasUnloadedBeforeTheUpgradeFindsItsState(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.storeAsBefore("ledger.service", "[Service]\n"+keepsState+"\n[X-Fleet]\nPrefer=hostname=m1\n", registry.Inactive)
+		w.storeAsBefore("ledger.service", "[Service]\n"+keepsState+"\n[X-Fleet]\nPrefer=hostname=m1\n", record.Inactive)
 		w.guardData()
 		w.haveFiles(presences{"m2 /var/lib/ledger": hasFiles}, "")
 		w.ok(w.start(filepath.Join(w.TempDir(), "ledger.service"), false))
@@ -263,7 +263,7 @@ func TestAnAcceptOfNoFilesIsRefused(t *testing.T) {
 	} {
 		simulate(t, func(w *world) {
 			w.deploy(dbWithRows(""))
-			w.ok(w.client.SetDesiredState(w.Context(), "db.container", registry.Loaded))
+			w.ok(w.client.SetDesiredState(w.Context(), "db.container", record.Loaded))
 			time.Sleep(ttl)
 			w.haveFiles(c.found, "")
 			records, err := w.client.Volumes(w.Context())

@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -46,7 +46,7 @@ type secretRules struct {
 }
 
 // planSecrets sets p.Secrets, and returns the comparisons by name.
-func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f Folder, rules secretRules) (map[string]registry.SecretComparison, error) {
+func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f Folder, rules secretRules) (map[string]record.SecretComparison, error) {
 	if len(f.project.Secrets) == 0 {
 		return nil, nil
 	}
@@ -54,13 +54,13 @@ func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f
 	if err != nil {
 		return nil, fmt.Errorf("list secrets: %w", err)
 	}
-	comparisons := map[string]registry.SecretComparison{}
+	comparisons := map[string]record.SecretComparison{}
 	for _, name := range slices.Sorted(maps.Keys(f.project.Secrets)) {
 		secret := f.project.Secrets[name]
-		exists := slices.ContainsFunc(stored, func(s registry.SecretUse) bool { return s.Name == name })
+		exists := slices.ContainsFunc(stored, func(s record.SecretUse) bool { return s.Name == name })
 		switch {
-		case len(secret.Value()) > registry.MaxSecretBytes:
-			return nil, fmt.Errorf("%s is larger than the %d bytes of a secret", secret.Source, registry.MaxSecretBytes)
+		case len(secret.Value()) > record.MaxSecretBytes:
+			return nil, fmt.Errorf("%s is larger than the %d bytes of a secret", secret.Source, record.MaxSecretBytes)
 		case rules.level >= fingerprintLevel:
 			if comparisons[name], err = client.CompareSecret(ctx, name, secret.Value()); err != nil {
 				return nil, fmt.Errorf("compare the secret %s with %s: %w", name, secret.Source, err)
@@ -104,7 +104,7 @@ func (c cluster) otherOwnerOf(secret string, f Folder, id identity) string {
 
 // secretMarks returns a mark for each secret of a unit. A + follows the fingerprint each time that the same value
 // returns while the unit may run with another, as after a rollback.
-func secretMarks(comparisons map[string]registry.SecretComparison, u Unit, old *unit.File) (marks []unit.Option) {
+func secretMarks(comparisons map[string]record.SecretComparison, u Unit, old *unit.File) (marks []unit.Option) {
 	versions := map[string]string{}
 	for _, value := range old.Values(composefile.Section, secretMark) {
 		name, version, _ := strings.Cut(value, " ")

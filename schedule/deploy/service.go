@@ -11,17 +11,18 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // OwnSection marks a unit that a command of strake has made: the section has the key Command. A plan never prunes it.
 const OwnSection = "X-Strake"
 
-func isOwn(u registry.Unit) bool { return commandOf(u) != "" }
+func isOwn(u record.Unit) bool { return commandOf(u) != "" }
 
-func commandOf(u registry.Unit) string {
+func commandOf(u record.Unit) string {
 	if u.File == nil {
 		return ""
 	}
@@ -29,12 +30,12 @@ func commandOf(u registry.Unit) string {
 }
 
 func (c cluster) hasHTTPS() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u registry.Unit) bool { return commandOf(u) == "https" })
+	return slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u record.Unit) bool { return commandOf(u) == "https" })
 }
 
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
-func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
-	if !slices.ContainsFunc(changed, func(u registry.Unit) bool {
+func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []record.Unit) (failed error) {
+	if !slices.ContainsFunc(changed, func(u record.Unit) bool {
 		hasPorts := u.Options.Routes != nil || u.Profile.Ports != nil
 		return hasPorts || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
 	}) {
@@ -58,8 +59,8 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 	}
 	for _, u := range changed {
 		// A frontend must be free before and after: the plan writes the units one by one.
-		for _, units := range []map[string]registry.Unit{before, after} {
-			if e, ok := errors.AsType[*unit.OptionError](registry.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
+		for _, units := range []map[string]record.Unit{before, after} {
+			if e, ok := errors.AsType[*unit.OptionError](layout.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
 				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason+c.adviseOnFrontend(u, after)).String()))
 				break
 			}
@@ -82,7 +83,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 }
 
 // sharesFrontend reports whether two units want the same Host= or Expose=, and are no instances of one template.
-func sharesFrontend(a, b registry.Unit) bool {
+func sharesFrontend(a, b record.Unit) bool {
 	if unit.Name(a.Name).Prefix() == unit.Name(b.Name).Prefix() {
 		return false
 	}
@@ -92,7 +93,7 @@ func sharesFrontend(a, b registry.Unit) bool {
 }
 
 // adviseOnFrontend returns the next step if a unit wants a frontend that its folder takes from another unit, or "".
-func (c cluster) adviseOnFrontend(u registry.Unit, after map[string]registry.Unit) string {
+func (c cluster) adviseOnFrontend(u record.Unit, after map[string]record.Unit) string {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		switch {
 		case !sharesFrontend(c.units[name], u), slices.Contains(c.pruned, name):
@@ -106,9 +107,9 @@ func (c cluster) adviseOnFrontend(u registry.Unit, after map[string]registry.Uni
 }
 
 // checkPrivatePorts refuses a route with a private target if the settings of each machine rule it out.
-func (p *Plan) checkPrivatePorts(u registry.Unit, machines []registry.Machine) error {
+func (p *Plan) checkPrivatePorts(u record.Unit, machines []record.Machine) error {
 	i := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Private || losesTarget(u, r, machines) })
-	isAble := func(m registry.Machine) bool { return m.Facts[traffic.NoPrivatePortsFact] == "" }
+	isAble := func(m record.Machine) bool { return m.Facts[traffic.NoPrivatePortsFact] == "" }
 	if i < 0 || len(machines) == 0 || slices.ContainsFunc(machines, isAble) {
 		return nil
 	}
@@ -120,7 +121,7 @@ func (p *Plan) checkPrivatePorts(u registry.Unit, machines []registry.Machine) e
 	return errors.New(p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).String())
 }
 
-func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine) {
+func (p *Plan) warnAboutPublicPorts(u record.Unit, machines []record.Machine) {
 	public := traffic.PublicPortsOf(u, machines, true)
 	if public.Ports == nil {
 		return
@@ -144,7 +145,7 @@ func (p *Plan) awaitPorts(ctx context.Context, c *api.Client) error {
 	for name, u := range p.units {
 		o, _, _ := unit.ParseOptions(name, u.File) // NewPlan has checked it
 		for _, r := range o.Routes {
-			if r.Host == "" && u.DesiredState == registry.Launched {
+			if r.Host == "" && u.DesiredState == record.Launched {
 				ports[r.Frontend] = true
 			}
 		}

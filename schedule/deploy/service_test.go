@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -78,7 +79,7 @@ func (w *world) enableServices(busy *time.Time) {
 		if all[m] == nil {
 			all[m] = newGuards(m)
 		}
-		cfg.Machine.PublicIP, cfg.Machine.Facts[registry.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
+		cfg.Machine.PublicIP, cfg.Machine.Facts[record.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
 		cfg.Fencer, cfg.StateFile = all[m], filepath.Join(dir, m.id)
 		cfg.Dial = func(context.Context, string, string) (net.Conn, error) { conn, _ := net.Pipe(); return conn, nil }
 		cfg.Connections = func(context.Context, uint16) (int, error) {
@@ -103,14 +104,14 @@ func (w *world) sendRequests() (stop func()) {
 	var lost []string
 	var sending sync.WaitGroup
 	sending.Go(func() {
-		for tables := [][]registry.Service{}; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
+		for tables := [][]record.Service{}; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
 			tables = append(tables[max(0, len(tables)-10):], cache.Services())
 			if len(tables[0]) != 1 {
 				lost = append(lost, fmt.Sprint(tables[0]))
 				continue
 			}
-			backends := slices.DeleteFunc(slices.Clone(tables[0][0].Backends), func(b registry.Backend) bool { return b.Standby })
-			if len(backends) == 0 || slices.ContainsFunc(backends, func(b registry.Backend) bool { return !strings.Contains(w.where(b.Unit), b.Machine) }) {
+			backends := slices.DeleteFunc(slices.Clone(tables[0][0].Backends), func(b record.Backend) bool { return b.Standby })
+			if len(backends) == 0 || slices.ContainsFunc(backends, func(b record.Backend) bool { return !strings.Contains(w.where(b.Unit), b.Machine) }) {
 				lost = append(lost, fmt.Sprint(time.Now().Format(time.TimeOnly), backends))
 			}
 		}
@@ -213,8 +214,8 @@ func TestAWithdrawnUnitWaitsForItsConnectionsAndKeepsWhatItNeeds(t *testing.T) {
 			w.deploy(servedWeb(1, "Ports=8080\nDrainTimeout=20s\n[Unit]\nRequires=db.service\n[X-Model]\nNeeds=db.service") + "-- db.service --\n[Service]\nExecStart=/db")
 			begin := time.Now()
 			busy = begin.Add(open)
-			w.ok(w.reg.SetDesiredState(w.Context(), "db.service", registry.Loaded))
-			w.ok(w.reg.SetDesiredState(w.Context(), "web@1.service", registry.Loaded))
+			w.ok(w.reg.SetDesiredState(w.Context(), "db.service", record.Loaded))
+			w.ok(w.reg.SetDesiredState(w.Context(), "web@1.service", record.Loaded))
 			for w.where("web@1.service") != "" {
 				time.Sleep(100 * time.Millisecond)
 			}
@@ -260,7 +261,7 @@ func TestAFrontendOfAnotherUnitIsRefusedAndNothingChanges(t *testing.T) {
 			_, err := w.apply(files(other+line), deploy.PlanOptions{})
 			w.want(err, `b.service: line 5: \w+ is not possible: `+want)
 			f, _ := unit.Parse(files(other + line)["b.service"].Data)
-			if _, ok := errors.AsType[*registry.InvalidError](w.reg.CreateUnit(w.Context(), "b.service", f, registry.Launched)); !ok {
+			if _, ok := errors.AsType[*record.InvalidError](w.reg.CreateUnit(w.Context(), "b.service", f, record.Launched)); !ok {
 				w.Errorf("the registry takes %s", line)
 			}
 		}
@@ -332,7 +333,7 @@ func TestAGuardedUnitStopsOnlyWithoutItsLease(t *testing.T) {
 		w.ok(w.client.DestroyUnit(w.Context(), "db.service"))
 		f, err := unit.Parse(files(guardedDB + "MachineID=m2")["db.service"].Data)
 		w.ok(err)
-		w.ok(w.reg.CreateUnit(w.Context(), "db.service", f, registry.Launched))
+		w.ok(w.reg.CreateUnit(w.Context(), "db.service", f, record.Launched))
 		time.Sleep(5 * time.Second)
 		s, err := w.client.Status(w.Context())
 		w.ok(err)
@@ -373,7 +374,7 @@ func TestAStartingAgentTakesNoLeaseForAUnitThatHasEnded(t *testing.T) {
 		time.Sleep(time.Minute)
 		w.restartSlowly()
 		time.Sleep(5 * time.Second)
-		w.ok(w.reg.UnitLease("db.service", registry.Machine{ID: "m2"}).Keep(w.Context(), unit.MinLease))
+		w.ok(w.reg.UnitLease("db.service", record.Machine{ID: "m2"}).Keep(w.Context(), unit.MinLease))
 	})
 }
 
@@ -407,7 +408,7 @@ func TestSimulatedFaultsNeverRunAGuardedUnitTwice(t *testing.T) {
 					w.ok(w.reg.SetMachineState(w.Context(), id, schedule.Open))
 				case 3:
 					w.ok(w.reg.DestroyUnit(w.Context(), u.Name))
-					w.ok(w.reg.CreateUnit(w.Context(), u.Name, u.File, registry.Launched))
+					w.ok(w.reg.CreateUnit(w.Context(), u.Name, u.File, record.Launched))
 				}
 				time.Sleep(time.Duration(random.IntN(10_000)) * time.Millisecond)
 			}

@@ -17,7 +17,8 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -311,7 +312,7 @@ func (s *simulation) operate(event string, a *application, other string) {
 func (s *simulation) countFit() int {
 	machines, err := s.reg.Machines(s.Context())
 	s.ok(err)
-	return len(slices.DeleteFunc(machines, func(m registry.Machine) bool { return len(m.Conditions) > 0 }))
+	return len(slices.DeleteFunc(machines, func(m record.Machine) bool { return len(m.Conditions) > 0 }))
 }
 
 // harmVolume takes a volume from a machine, or replaces it by an older copy, until the status has told so.
@@ -320,8 +321,8 @@ func (s *simulation) harmVolume(event, machine string) {
 	s.ok(err)
 	o, err := s.reg.Overview(s.Context())
 	s.ok(err)
-	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
-		return v.Machine != machine || !slices.ContainsFunc(o.Units, func(u registry.UnitSummary) bool {
+	volumes = slices.DeleteFunc(volumes, func(v record.Volume) bool {
+		return v.Machine != machine || !slices.ContainsFunc(o.Units, func(u status.UnitSummary) bool {
 			return slices.ContainsFunc(u.Profile.Volumes, func(used unit.Volume) bool { return used.Name == v.Name })
 		})
 	})
@@ -412,7 +413,7 @@ func (s *simulation) check(mustWork bool) {
 	status, err := s.client.Status(s.Context())
 	s.ok(err)
 	for name, u := range status.Units {
-		if on := s.where(name); u.DesiredState == registry.Launched && u.Verdict.OK && on != u.Verdict.Machine {
+		if on := s.where(name); u.DesiredState == record.Launched && u.Verdict.OK && on != u.Verdict.Machine {
 			s.Fatalf("the status says that %s %s, but it works on %q", name, u.Verdict.On(u.Verdict.Machine), on)
 		}
 		if mustWork && !u.Verdict.OK {

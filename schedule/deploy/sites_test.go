@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // modelSites is the network of the engines, and counts the visits of shop.example. Its units have these keys in [X-Model]:
@@ -267,7 +267,7 @@ func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 		return "timed out after " + limit + " .*: the units run, but it is down. Look .*"
 	}
 	for name, c := range map[string]struct {
-		code           registry.FindingCode
+		code           record.FindingCode
 		subject        string // default: site
 		lasts, takes   time.Duration
 		web, api       string

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -192,7 +193,7 @@ func TestTheSavedAssignmentBindsAServiceToItsState(t *testing.T) {
 		u, err := w.reg.Unit(w.Context(), "ledger.service")
 		w.ok(err)
 		saved[u.Name] = registry.AssignedUnit{Unit: u}
-		saved.Bind(registry.Machine{ID: "m1"})
+		saved.Bind(record.Machine{ID: "m1"})
 		data, err := w.reg.EncodeAssignment(saved, nil)
 		w.ok(err)
 		saved, err = w.reg.DecodeAssignment(data)

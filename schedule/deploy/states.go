@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -23,7 +24,7 @@ var (
 // may not work yet, see [Wait].
 //
 // It retries a server that does not answer until ctx ends, and then returns the cause of ctx.
-func WaitForState(ctx context.Context, c *api.Client, name string, states ...registry.State) (u api.Unit, err error) {
+func WaitForState(ctx context.Context, c *api.Client, name string, states ...record.State) (u api.Unit, err error) {
 	var readErr error
 	hasArrived := func() bool { // the status has no files and no templates
 		reading, cancel := context.WithTimeout(ctx, maxOutage)
@@ -31,13 +32,13 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 		u, readErr = c.Unit(reading, name)
 		return errors.Is(readErr, registry.ErrUnitNotFound) || readErr == nil && (u.IsGlobal() || slices.Contains(states, u.ActualState))
 	}
-	if hasArrived() && u.ActualState != registry.Launched { // only the status tells whether "launched" still holds
+	if hasArrived() && u.ActualState != record.Launched { // only the status tells whether "launched" still holds
 		return u, readErr
 	}
 	refused := false
 	err = c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool {
 		now, isListed := s.Units[name]
-		if now.ActualState == registry.Launched && isOutdated(now) {
+		if now.ActualState == record.Launched && isOutdated(now) {
 			return false
 		}
 		if !isListed || now.Global || slices.Contains(states, now.ActualState) {
@@ -45,8 +46,8 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 			return hasArrived()
 		}
 		u.DesiredState, u.ActualState, u.MachineID = now.DesiredState, now.ActualState, now.Verdict.Machine
-		refused = slices.Contains(states, registry.Launched) && now.ActualState == registry.Loaded &&
-			(now.Verdict.Cause == registry.CauseLoad || now.Verdict.Cause == registry.CauseRefused)
+		refused = slices.Contains(states, record.Launched) && now.ActualState == record.Loaded &&
+			(now.Verdict.Cause == record.CauseLoad || now.Verdict.Cause == record.CauseRefused)
 		return refused
 	})
 	if err == nil && refused {
@@ -57,7 +58,7 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 
 // isOutdated reports whether a machine of the unit has not confirmed its state.
 func isOutdated(u api.UnitStatus) bool {
-	return slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Cause == registry.CauseOutdated })
+	return slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Cause == record.CauseOutdated })
 }
 
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].
@@ -86,7 +87,7 @@ func WaitForRebalance(ctx context.Context, c *api.Client) error {
 	if err != nil {
 		return err
 	}
-	return c.WaitForMoves(ctx, func(m registry.Move) bool {
-		return m.Cause == registry.MoveRebalance && slices.ContainsFunc(all, func(o registry.Move) bool { return o.Batch == m.Batch && !o.Finished() })
+	return c.WaitForMoves(ctx, func(m record.Move) bool {
+		return m.Cause == record.MoveRebalance && slices.ContainsFunc(all, func(o record.Move) bool { return o.Batch == m.Batch && !o.Finished() })
 	}, nil)
 }

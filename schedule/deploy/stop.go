@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -40,11 +41,11 @@ func Stop(ctx context.Context, c *api.Client, names []string) (*Stopping, error)
 		switch {
 		case err != nil:
 			return u, fmt.Errorf("unit %s: %w", name, err)
-		case u.DesiredState == registry.Inactive:
+		case u.DesiredState == record.Inactive:
 			return u, fmt.Errorf("unit %s %w", name, ErrInactive)
-		case u.DesiredState == registry.Loaded && errStatus != nil:
+		case u.DesiredState == record.Loaded && errStatus != nil:
 			return u, fmt.Errorf("cannot tell whether unit %s runs: %w", name, errStatus)
-		case u.DesiredState == registry.Loaded && isOutdated(before.Units[name]):
+		case u.DesiredState == record.Loaded && isOutdated(before.Units[name]):
 			return u, fmt.Errorf("cannot tell whether unit %s runs: its machine has not confirmed its state", name)
 		}
 		return u, nil
@@ -52,7 +53,7 @@ func Stop(ctx context.Context, c *api.Client, names []string) (*Stopping, error)
 	if err != nil {
 		return nil, err
 	}
-	units, err := SetDesiredState(ctx, c, names, registry.Loaded)
+	units, err := SetDesiredState(ctx, c, names, record.Loaded)
 	return &Stopping{Units: units, before: before}, err
 }
 
@@ -61,7 +62,7 @@ func (s *Stopping) Wait(ctx context.Context, c *api.Client, name string) error {
 	if s.wasLoaded(name) && runningOn(s.before, name) == "" {
 		return nil
 	}
-	if _, err := WaitForState(ctx, c, name, registry.Loaded, registry.Inactive); err != nil {
+	if _, err := WaitForState(ctx, c, name, record.Loaded, record.Inactive); err != nil {
 		return err
 	}
 	return awaitStop(ctx, c, name, s.before, !s.wasLoaded(name))
@@ -83,7 +84,7 @@ func (s *Stopping) Check(ctx context.Context, c *api.Client, name string) error 
 }
 
 func (s *Stopping) wasLoaded(name string) bool {
-	return s.before.Units[name].DesiredState == registry.Loaded
+	return s.before.Units[name].DesiredState == record.Loaded
 }
 
 // WaitForStop waits until a unit runs on no machine. It fails with [ErrStillRuns] if the unit is only loaded, and
@@ -142,7 +143,7 @@ func hasEnded(before, now api.Status, name string) bool {
 
 // mayStop reports whether a running unit may still stop: its agent is in charge, or systemd stops another unit first.
 func mayStop(s api.Status, name, machine string) bool {
-	if u := s.Units[name]; u.DesiredState != registry.Loaded || u.ActualState == registry.Launched {
+	if u := s.Units[name]; u.DesiredState != record.Loaded || u.ActualState == record.Launched {
 		return true
 	}
 	isStopping := func(s api.UnitState) bool { return s.MachineID == machine && s.SystemdActiveState == "deactivating" }
@@ -158,8 +159,8 @@ func mayStop(s api.Status, name, machine string) bool {
 func runningOn(s api.Status, name string) string {
 	for _, v := range s.Units[name].Verdicts {
 		isRunning := func(s api.UnitState) bool { return s.MachineID == v.Machine && s.SystemdSubState == "running" }
-		isService := v.Kind == registry.Working && slices.ContainsFunc(s.States[name], isRunning)
-		if isService || v.Cause == registry.CauseJob {
+		isService := v.Kind == record.Working && slices.ContainsFunc(s.States[name], isRunning)
+		if isService || v.Cause == record.CauseJob {
 			return v.Machine
 		}
 	}
@@ -185,7 +186,7 @@ func Restart(ctx context.Context, c *api.Client, names []string, report func(ste
 		return err
 	}
 	for _, name := range names {
-		_, err := WaitForState(ctx, c, name, registry.Launched)
+		_, err := WaitForState(ctx, c, name, record.Launched)
 		if err != nil && !errors.Is(err, ErrRefused) { // Wait tells why
 			return fmt.Errorf("start %s: %w", name, err)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -32,7 +33,7 @@ func TestASlowStopIsNoFailure(t *testing.T) {
 func TestEachWaitFailsIfNothingStopsTheUnit(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(slowToStop)
-		w.ok(w.client.SetDesiredState(w.Context(), "a.service", registry.Loaded))
+		w.ok(w.client.SetDesiredState(w.Context(), "a.service", record.Loaded))
 		w.ok(deploy.WaitForStop(w.limited(), w.client, "a.service"))
 		w.deploy("-- b.service --\n[Unit]\nRequires=a.service\n[Service]\nExecStart=/bin/b\n[X-Model]\nNeeds=a.service\n")
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -23,7 +23,7 @@ const lookLimit = 25 * time.Second
 
 // survey has what the machines say about places: absolute paths, and names of Podman's volumes.
 type survey struct {
-	machines []registry.Machine                        // the registered ones, by name
+	machines []record.Machine                          // the registered ones, by name
 	down     map[string]string                         // the names of the others, by ID
 	answers  map[string]map[string]unit.VolumePresence // by machine ID and place
 	failures map[string]error                          // by machine ID; such a machine is not asked again
@@ -39,7 +39,7 @@ func newSurvey(ctx context.Context, client *api.Client) (*survey, error) {
 		s.machines = append(s.machines, m.Stored())
 		s.answers[m.ID] = map[string]unit.VolumePresence{}
 	}
-	slices.SortFunc(s.machines, func(a, b registry.Machine) int { return cmp.Compare(a.Name(), b.Name()) })
+	slices.SortFunc(s.machines, func(a, b record.Machine) int { return cmp.Compare(a.Name(), b.Name()) })
 	s.down, err = findDownMachines(ctx, client)
 	return s, err
 }
@@ -50,7 +50,7 @@ func findDownMachines(ctx context.Context, client *api.Client) (map[string]strin
 	if err != nil {
 		return nil, fmt.Errorf("list the names of the machines: %w", err)
 	}
-	maps.DeleteFunc(names, func(_ string, m registry.NamedMachine) bool { return !m.Down })
+	maps.DeleteFunc(names, func(_ string, m record.NamedMachine) bool { return !m.Down })
 	if len(names) == 0 {
 		return nil, nil
 	}
@@ -111,5 +111,5 @@ func askMachine(ctx context.Context, client *api.Client, id string, places []str
 
 // hasAnswers reports whether the server can look at its machines.
 func (s *survey) hasAnswers() bool {
-	return slices.ContainsFunc(s.machines, func(m registry.Machine) bool { return !errors.Is(s.failures[m.ID], errors.ErrUnsupported) })
+	return slices.ContainsFunc(s.machines, func(m record.Machine) bool { return !errors.Is(s.failures[m.ID], errors.ErrUnsupported) })
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -105,7 +106,7 @@ func (w *world) storeLegacy(dir fs.FS, placements []datadriven.CmdArg) {
 	for _, p := range placements {
 		f, err := quadlet.Bundle(dir, p.Key)
 		w.ok(err)
-		w.ok(w.reg.CreateUnit(ctx, p.Key, f, registry.Launched))
+		w.ok(w.reg.CreateUnit(ctx, p.Key, f, record.Launched))
 		object, err := json.Marshal(map[string]any{"Name": p.Key, "UnitHash": f.Hash(), "Global": false})
 		w.ok(err)
 		_, err = w.store.Update(ctx, registry.DefaultPrefix+"job/"+p.Key+"/object", string(object), kv.UpdateOptions{})
@@ -123,11 +124,11 @@ func (w *world) status() (out string) {
 	defer w.mu.Unlock()
 	for _, u := range o.Units {
 		out += fmt.Sprintf("= %s %s, starts: %d\n", u.Name, u.Verdict.On(u.Verdict.Machine), w.starts[u.Name])
-		if u.Rollout != nil && u.Rollout.State == registry.RolloutFailed && u.Hash == u.Rollout.Old {
+		if u.Rollout != nil && u.Rollout.State == record.RolloutFailed && u.Hash == u.Rollout.Old {
 			out += "  has its old file\n"
 		}
 	}
-	slices.SortFunc(volumes, func(a, b registry.Volume) int { return strings.Compare(a.Name+" "+a.Machine, b.Name+" "+b.Machine) })
+	slices.SortFunc(volumes, func(a, b record.Volume) int { return strings.Compare(a.Name+" "+a.Machine, b.Name+" "+b.Machine) })
 	for _, v := range volumes {
 		if !v.Forgotten {
 			out += fmt.Sprintln("= data", v.Name, "on", v.Where())

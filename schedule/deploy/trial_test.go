@@ -5,14 +5,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 const needsDB = "\n[Unit]\nRequires=db.service\n[X-Model]\nNeeds=db.service\n"
 
 // rollOutDB gives db.service a new file, and returns the ended rollout with the time that it took.
-func (w *world) rollOutDB(more string) (registry.Rollout, time.Duration) {
+func (w *world) rollOutDB(more string) (record.Rollout, time.Duration) {
 	w.Helper()
 	f, err := unit.Parse(files(onM1("db", more+"\n[Service]\nEnvironment=V=2"))["db.service"].Data)
 	w.ok(err)
@@ -25,7 +25,7 @@ func (w *world) rollOutDB(more string) (registry.Rollout, time.Duration) {
 		}
 	}
 	w.Fatal("the rollout has not ended after an hour")
-	return registry.Rollout{}, 0
+	return record.Rollout{}, 0
 }
 
 func TestHealthTimeoutBeginsWhenTheOldCopyHasStopped(t *testing.T) {
@@ -40,7 +40,7 @@ func TestHealthTimeoutBeginsWhenTheOldCopyHasStopped(t *testing.T) {
 				w.enableServices(&busy)
 				w.deploy(folder)
 				r, took := w.rollOutDB(db)
-				if r.State != registry.RolloutComplete || took < 30*time.Second {
+				if r.State != record.RolloutComplete || took < 30*time.Second {
 					w.Errorf("the rollout is %s after %v (%s), want it complete after over 30s", r.State, took, r.Message)
 				}
 			})
@@ -70,7 +70,7 @@ func TestAKeptUnitNeedsItsOwnGraceOnlyIfItRestarts(t *testing.T) {
 				w.deploy(c.folder)
 				r, took := w.rollOutDB("")
 				w.want(r.Keeps, ".app.service.")
-				if r.State != registry.RolloutComplete || took < c.from || took > c.to {
+				if r.State != record.RolloutComplete || took < c.from || took > c.to {
 					w.Errorf("the rollout is %s after %v (%s), want it complete after %v to %v", r.State, took, r.Message, c.from, c.to)
 				}
 			})

@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // UndoRollouts rolls out the previous files of units, and returns the names for [WaitForRollouts]. It skips a unit
@@ -28,7 +28,7 @@ func UndoRollouts(ctx context.Context, c *api.Client, names []string) (begun []s
 	// New instances come first, because they take the previous file from the rollouts of the others.
 	first := slices.DeleteFunc(slices.Clone(names), hasRollout)
 	for _, name := range distinct.Append([]string{}, slices.Concat(first, names)...) {
-		if last[name].State == registry.RolloutFailed {
+		if last[name].State == record.RolloutFailed {
 			skipped = append(skipped, &RolloutError{last[name]})
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // damage is the key in tree.Rows that a unit with the option Migrates= of its model sets, as soon as it starts.
@@ -45,7 +45,7 @@ func (p *pools) openShop(text string) {
 }
 
 // failToDeploy returns the point that the failure leads to.
-func (p *pools) failToDeploy(text string) registry.RecoveryPoint {
+func (p *pools) failToDeploy(text string) record.RecoveryPoint {
 	p.Helper()
 	_, failure := p.apply(files(text), deploy.PlanOptions{})
 	point, ok, err := deploy.UndoPointAfter(p.Context(), p.client, failure)
@@ -57,7 +57,7 @@ func (p *pools) failToDeploy(text string) registry.RecoveryPoint {
 }
 
 func (p *pools) undo(kept string) error {
-	q := registry.Recovery{Volume: "rows"}
+	q := record.Recovery{Volume: "rows"}
 	q.Kept = kept
 	_, err := deploy.UndoUpdate(p.limited(), p.client, q, deploy.RecoverOptions{Accept: func(deploy.VolumeRecovery) bool { return true }})
 	return err
@@ -71,7 +71,7 @@ func (p *pools) acknowledged(volume string) (rows []int) {
 func (p *pools) rowsOn(volume, key string) (rows []int) {
 	p.Helper()
 	groups := p.groups()
-	g := groups[slices.IndexFunc(groups, func(g registry.VolumeGroup) bool { return g.Has(volume) })]
+	g := groups[slices.IndexFunc(groups, func(g record.VolumeGroup) bool { return g.Has(volume) })]
 	p.locked(func() { rows = p.disks[g.Machine].at(volume).Rows[key] })
 	return rows
 }
@@ -305,7 +305,7 @@ func TestAnUndoTakesAllGroupsOfTheApplication(t *testing.T) {
 		rows := p.acknowledged("rows")
 		point := p.failToDeploy(version("Copies=1", "Migrates=rows\nMigrates=pages\nFault=exit") + pages)
 		p.want(p.rowsOn("pages", damage), `\[\d.*`)
-		q := registry.Recovery{Volume: point.Volume}
+		q := record.Recovery{Volume: point.Volume}
 		q.Kept = point.Name
 		if _, err := deploy.UndoUpdate(p.limited(), p.client, q, deploy.RecoverOptions{}); !errors.Is(err, deploy.ErrRisky) {
 			p.Errorf("got %v without Accept, want ErrRisky", err)
@@ -348,7 +348,7 @@ func TestAPointEnds(t *testing.T) {
 		p.locked(func() { p.disks["m1"].isFull = true })
 		p.want(p.kinds()+" "+p.group().Kept[0].Name, "m1:live m1:snap m1:undo "+last.Name)
 
-		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *record.VolumeGroup) error {
 			g.Kept[0].Update.Expires = time.Now()
 			return nil
 		}))
@@ -379,7 +379,7 @@ func TestAnUpdateNeverLacksItsPointInSilence(t *testing.T) {
 }
 
 func TestAnUndoSurvivesALossInEachPhase(t *testing.T) {
-	for _, phase := range []registry.MovePhase{registry.MovePreparing, registry.MoveStopping, registry.MoveCopying, registry.MoveStarting} {
+	for _, phase := range []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting} {
 		for _, lost := range []string{"m1", "m3"} {
 			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
 				simulatePools(t, func(p *pools) {
@@ -417,8 +417,8 @@ func TestTheAdviceLeadsToTheNewestPoint(t *testing.T) {
 		time.Sleep(time.Minute)
 		p.want(p.points(), `\[backup copy\]`)
 		p.want(p.problems(), ".*go on with the last backup: fleetctl volume restore.*")
-		p.wantRisks(registry.MoveRestore, "", "two-writers")
-		p.wantRisks(registry.MoveFailover, "", "lost-writes m2 two-writers older-point backup")
+		p.wantRisks(record.MoveRestore, "", "two-writers")
+		p.wantRisks(record.MoveFailover, "", "lost-writes m2 two-writers older-point backup")
 	})
 }
 
@@ -431,7 +431,7 @@ func TestACopyCountsAgainWhenItsPoolTakesWrites(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		p.powerOff("m1")
 		p.want(p.problems(), ".*The newest point is the copy on m2 .*, but its pool has failed: .*read-only.*")
-		p.wantRisks(registry.MoveRestore, "", "newer-copies m2")
+		p.wantRisks(record.MoveRestore, "", "newer-copies m2")
 		p.locked(func() { p.disks["m2"].isReadOnly = false })
 		time.Sleep(2 * time.Minute)
 		p.want(p.where(db), "m2")
@@ -457,7 +457,7 @@ func TestAnUndoEndsAMigrationThatHangsAndARestoreSaysThatItWaits(t *testing.T) {
 		p.ok(p.reg.RollOut(p.Context(), "migrate.service", p.parse(string(files(hanging)["migrate.service"].Data))))
 		time.Sleep(20 * time.Second)
 		var steps []string
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1"}
 		_, _ = p.client.RecoverVolume(p.limited(), q, func(step string) { steps = append(steps, step) }) // it may time out
 		p.want(steps, ".*: waiting for a (rollout|running job).*")
 	})
@@ -487,7 +487,7 @@ func TestDataOfAnUnknownOriginIsNotPreferredToABackup(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		p.want(p.points(), `\[kept backup\]`)
 		p.want(p.problems(), ".*go on with the last backup: .*but its origin is unknown.*")
-		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", DryRun: true}
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "rows", From: "m1", DryRun: true}
 		q.Kept = p.group().Kept[0].Name
 		m, err := p.client.RecoverVolume(p.Context(), q, nil)
 		p.ok(err)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // ErrNoPoint means that a volume has no recovery point from before an update. A retry does not help.
@@ -25,7 +25,7 @@ const sameUpdate = time.Hour
 //
 // Of q, it uses Volume, From, Kept and DryRun. Default of Kept: [registry.VolumeGroup.UndoPoint]. It asks o.Accept
 // about each group before it changes any. The cluster goes on if ctx ends, and a retry with the same Kept is safe.
-func UndoUpdate(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverOptions) ([]VolumeRecovery, error) {
+func UndoUpdate(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOptions) ([]VolumeRecovery, error) {
 	requests, err := undoRequests(ctx, c, q, o)
 	if err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func (o RecoverOptions) report(step string) {
 }
 
 // undoRequests returns a request for each group that has a point from before the same update. The group of q is first.
-func undoRequests(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverOptions) ([]registry.Recovery, error) {
+func undoRequests(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOptions) ([]record.Recovery, error) {
 	volumes, errVolumes := c.Volumes(ctx)
 	groups, errGroups := c.VolumeGroups(ctx)
 	if err := cmp.Or(errVolumes, errGroups); err != nil {
@@ -87,7 +87,7 @@ func undoRequests(ctx context.Context, c *api.Client, q registry.Recovery, o Rec
 	}
 	first := groups.Of(q.Volume, cmp.Or(q.From, onlyMachineOf(q.Volume, volumes)))
 	advised, _ := first.UndoPoint()
-	point, _, err := registry.VolumeGroups{first}.Kept(cmp.Or(q.Kept, advised.Name))
+	point, _, err := record.VolumeGroups{first}.Kept(cmp.Or(q.Kept, advised.Name))
 	switch {
 	case first.ID == "":
 		return nil, fmt.Errorf("volume %s has %w, because it is not in the pool", q.Volume, ErrNoPoint)
@@ -96,10 +96,10 @@ func undoRequests(ctx context.Context, c *api.Client, q registry.Recovery, o Rec
 	case err != nil || point.Update == nil:
 		return nil, fmt.Errorf("%s is %w of volume %s, see: fleetctl volume points %[3]s", q.Kept, ErrNoPoint, q.Volume)
 	}
-	requests := []registry.Recovery{undoRequest(first, q.Volume, point)}
+	requests := []record.Recovery{undoRequest(first, q.Volume, point)}
 	for _, g := range groups {
-		isChanged := func(v registry.UnitVersion) bool {
-			return slices.ContainsFunc(point.Update.After, func(o registry.UnitVersion) bool { return o.Unit == v.Unit })
+		isChanged := func(v record.UnitVersion) bool {
+			return slices.ContainsFunc(point.Update.After, func(o record.UnitVersion) bool { return o.Unit == v.Unit })
 		}
 		if g.ID == first.ID || !slices.ContainsFunc(g.Version, isChanged) {
 			continue
@@ -113,18 +113,18 @@ func undoRequests(ctx context.Context, c *api.Client, q registry.Recovery, o Rec
 	return requests, nil
 }
 
-func undoRequest(g registry.VolumeGroup, volume string, point registry.KeptData) registry.Recovery {
-	q := registry.Recovery{Cause: registry.MoveRestore, Volume: volume, From: g.Machine, Undo: true}
+func undoRequest(g record.VolumeGroup, volume string, point record.KeptData) record.Recovery {
+	q := record.Recovery{Cause: record.MoveRestore, Volume: volume, From: g.Machine, Undo: true}
 	q.Kept = point.Name
 	return q
 }
 
 // pointOfSameUpdate returns the point of a group that is nearest in time to one of another group, and has a new file
 // in common with it.
-func pointOfSameUpdate(g registry.VolumeGroup, point registry.KeptData) (nearest registry.KeptData, ok bool) {
+func pointOfSameUpdate(g record.VolumeGroup, point record.KeptData) (nearest record.KeptData, ok bool) {
 	least := sameUpdate
 	for _, k := range g.Kept {
-		isCommon := func(v registry.UnitVersion) bool { return slices.Contains(point.Update.After, v) }
+		isCommon := func(v record.UnitVersion) bool { return slices.Contains(point.Update.After, v) }
 		distance := k.Time.Sub(point.Time).Abs()
 		if k.Update != nil && distance < least && slices.ContainsFunc(k.Update.After, isCommon) {
 			nearest = k
@@ -141,7 +141,7 @@ func startAgain(ctx context.Context, c *api.Client, names []string) error {
 		return err
 	}
 	slices.Sort(names)
-	names = slices.DeleteFunc(slices.Compact(names), func(name string) bool { return status.Units[name].DesiredState != registry.Launched })
+	names = slices.DeleteFunc(slices.Compact(names), func(name string) bool { return status.Units[name].DesiredState != record.Launched })
 	for _, name := range names {
 		if isDown(status.Units[name]) {
 			err = errors.Join(err, c.RequestStart(ctx, name))
@@ -155,19 +155,19 @@ func startAgain(ctx context.Context, c *api.Client, names []string) error {
 
 // UndoPointAfter returns the point that takes back the update behind an error of [Plan.Apply], [WaitForRollouts] or
 // [Wait]. It reports false if no new file has reached data with Copies=, or if the machine with the point is down.
-func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ registry.RecoveryPoint, ok bool, _ error) {
+func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ record.RecoveryPoint, ok bool, _ error) {
 	rollout, hasRollout := errors.AsType[*RolloutError](failure)
 	_, hasUnit := errors.AsType[*UnitError](failure)
 	if !hasRollout && !hasUnit {
-		return registry.RecoveryPoint{}, false, nil
+		return record.RecoveryPoint{}, false, nil
 	}
 	groups, err := c.VolumeGroups(ctx)
 	if err != nil || len(groups) == 0 {
-		return registry.RecoveryPoint{}, false, err
+		return record.RecoveryPoint{}, false, err
 	}
 	machines, err := c.Names(ctx)
 	if err != nil {
-		return registry.RecoveryPoint{}, false, err
+		return record.RecoveryPoint{}, false, err
 	}
 	isUp := func(machine string) bool { return !machines[machine].Down }
 	if hasRollout {
@@ -177,15 +177,15 @@ func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ regist
 	// A new unit has no rollout. It counts only for a while, because a later failure has other causes.
 	status, err := c.Status(ctx)
 	if err != nil {
-		return registry.RecoveryPoint{}, false, err
+		return record.RecoveryPoint{}, false, err
 	}
-	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return time.Since(g.LastUpdate) > sameUpdate })
+	groups = slices.DeleteFunc(groups, func(g record.VolumeGroup) bool { return time.Since(g.LastUpdate) > sameUpdate })
 	for _, name := range failedUnits(failure) {
 		if p, ok := groups.UndoPoint(name, status.Units[name].Hash, isUp); ok {
 			return p, true, nil
 		}
 	}
-	return registry.RecoveryPoint{}, false, nil
+	return record.RecoveryPoint{}, false, nil
 }
 
 func failedUnits(err error) (names []string) {
@@ -200,7 +200,7 @@ func failedUnits(err error) (names []string) {
 }
 
 // warnAboutPoints names the groups that the changes may reach, but that can get no recovery point now.
-func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed []registry.Unit, status api.Status) error {
+func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed []record.Unit, status api.Status) error {
 	if len(changed) == 0 || len(p.before.volumes) == 0 {
 		return nil
 	}
@@ -208,9 +208,9 @@ func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed 
 	for _, g := range groups {
 		_, isUp := status.Machines[g.Machine]
 		reason := transition.WhyNoSnapshot(g, "its machine", isUp)
-		isNewFile := func(u registry.Unit) bool {
+		isNewFile := func(u record.Unit) bool {
 			u.Application = cmp.Or(p.applications[u.Name], p.before.applicationOf(u.Name))
-			return u.DesiredState != registry.Inactive && transition.NeedsPoint(g, u)
+			return u.DesiredState != record.Inactive && transition.NeedsPoint(g, u)
 		}
 		if reason != "" && slices.ContainsFunc(changed, isNewFile) {
 			p.Warnings = append(p.Warnings, Warning{Text: fmt.Sprintf("volume %s gets no recovery point from before this update: %s", g.Volumes[0].Name, reason)})

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -23,7 +24,7 @@ import (
 // UploadOptions control Upload. The zero value replaces no unit.
 type UploadOptions struct {
 	// Replace lists the desired states in which a unit may be replaced.
-	Replace []registry.State
+	Replace []record.State
 	// StartEmpty is that of [PlanOptions].
 	StartEmpty bool
 }
@@ -32,10 +33,10 @@ type UploadOptions struct {
 type Uploaded struct {
 	Name         string
 	Outcome      Outcome
-	Previous     registry.State // desired state of a unit that existed
-	Dir          fs.FS          // folder of the local file, if there is one
-	FromTemplate bool           // the local file is the unit's template
-	Warnings     []Warning      // about a file that was sent, even if the cluster has refused it
+	Previous     record.State // desired state of a unit that existed
+	Dir          fs.FS        // folder of the local file, if there is one
+	FromTemplate bool         // the local file is the unit's template
+	Warnings     []Warning    // about a file that was sent, even if the cluster has refused it
 }
 
 // Outcome says what Upload has done.
@@ -80,7 +81,7 @@ func upload(ctx context.Context, c *api.Client, path string, o UploadOptions, si
 		u.Previous = existing.DesiredState
 		u.Outcome, err = u.replaceIfDifferent(ctx, ua, existing)
 		isKept := err == nil && u.Outcome != Stored && u.Outcome != RollingOut
-		if isKept && existing.DesiredState == registry.Inactive && existing.HiddenHash == "" { // only an admin may ask the machines
+		if isKept && existing.DesiredState == record.Inactive && existing.HiddenHash == "" { // only an admin may ask the machines
 			f, _ := existing.File() // replaceIfDifferent has checked it
 			err = u.findData(ctx, ua.name, localFile{File: f})
 		}
@@ -108,7 +109,7 @@ type uploader struct {
 	Uploaded
 	api         *api.Client
 	siblings    func() (cluster, error) // reads the instances whose images a new one takes
-	replaceable []registry.State
+	replaceable []record.State
 	startEmpty  bool
 	dirErr      error // why Dir is nil; it matters only if the local file is needed
 }
@@ -135,7 +136,7 @@ func (u *uploader) create(ctx context.Context, ua unitArg) error {
 	case err != nil:
 		return fmt.Errorf("failed getting Unit(%s) from file: %w", ua.name, err)
 	}
-	return u.put(ctx, ua.name, f, registry.Inactive)
+	return u.put(ctx, ua.name, f, record.Inactive)
 }
 
 // instantiate uploads an instance of a template in the registry.
@@ -151,11 +152,11 @@ func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Uni
 	if _, err := os.Stat(ua.path + ".d"); err == nil {
 		f.warnings = []Warning{{File: ua.name + ".d", Text: "drop-ins are skipped for a template of the registry: run the command again with --replace"}}
 	}
-	return u.put(ctx, ua.name, f, registry.Inactive)
+	return u.put(ctx, ua.name, f, record.Inactive)
 }
 
 // put uploads a unit. It records warnings about its options.
-func (u *uploader) put(ctx context.Context, name string, f localFile, desired registry.State) error {
+func (u *uploader) put(ctx context.Context, name string, f localFile, desired record.State) error {
 	u.Warnings = f.warnings
 	if u.Previous == "" && unit.Name(name).Instance() != "" && unit.ProfileOf(name, f.File).Images != nil {
 		c, err := u.siblings()
@@ -203,7 +204,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		local.File = completed.With(local.File, completed.Of(stored))
 	}
 	unfinished := false // then the stored file is the old one
-	if len(u.replaceable) > 0 && existing.DesiredState == registry.Launched {
+	if len(u.replaceable) > 0 && existing.DesiredState == record.Launched {
 		r, err := u.api.Rollout(ctx, ua.name)
 		unfinished = err == nil && r.Unfinished()
 	}
@@ -212,10 +213,10 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return Same, nil
 	case !slices.Contains(u.replaceable, existing.DesiredState):
 		return Differs, nil
-	case existing.DesiredState == registry.Launched:
-		return RollingOut, u.put(ctx, ua.name, local, registry.Launched)
+	case existing.DesiredState == record.Launched:
+		return RollingOut, u.put(ctx, ua.name, local, record.Launched)
 	}
-	return Stored, u.put(ctx, ua.name, local, registry.Inactive)
+	return Stored, u.put(ctx, ua.name, local, record.Inactive)
 }
 
 // read reads the local file of a unit or of its template, with the files that belong to it.

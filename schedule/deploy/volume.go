@@ -11,14 +11,15 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // MoveVolume is like [api.Client.MoveVolume], which confirms only the units that worked before. It also waits
 // for the other launched units of the move, and returns the errors of [Wait]. The result has the old records of
 // all volumes that have moved, so it names the unused copies. It is valid beside such an error, too.
-func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, report func(step string)) (left []registry.Volume, err error) {
+func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, report func(step string)) (left []record.Volume, err error) {
 	before, err := c.Volumes(ctx)
 	if err != nil {
 		return nil, err
@@ -46,14 +47,14 @@ func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, repor
 		}
 	}
 	unproven := slices.DeleteFunc(m.Units, func(name string) bool {
-		return status.Units[name].DesiredState != registry.Launched || m.Phase == registry.MoveComplete && slices.Contains(m.Keeps, name)
+		return status.Units[name].DesiredState != record.Launched || m.Phase == record.MoveComplete && slices.Contains(m.Keeps, name)
 	})
 	return left, Wait(ctx, c, unproven, WaitOptions{})
 }
 
 // checkCopies names the machines that lack the programs for Copies=. It fails if a unit could not start for that reason.
-func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
-	askers := slices.DeleteFunc(slices.Clone(changed), func(u registry.Unit) bool { return u.Options.Copies == 0 || u.DesiredState == registry.Inactive })
+func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, changed []record.Unit) (failed error) {
+	askers := slices.DeleteFunc(slices.Clone(changed), func(u record.Unit) bool { return u.Options.Copies == 0 || u.DesiredState == record.Inactive })
 	if len(askers) == 0 {
 		return nil
 	}
@@ -70,11 +71,11 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		slices.Sort(names)
 		return names
 	}
-	after, noPool, noRestic := maps.Clone(c.units), lacking(registry.PoolFact), lacking(registry.ResticFact)
+	after, noPool, noRestic := maps.Clone(c.units), lacking(record.PoolFact), lacking(record.ResticFact)
 	for _, u := range changed {
 		after[u.Name] = u
 	}
-	layout := registry.NewLayout(slices.Collect(maps.Values(after)), o.Machines, c.volumes)
+	layout := layout.New(slices.Collect(maps.Values(after)), o.Machines, c.volumes)
 	for _, u := range askers {
 		warn := func(key, text string) { p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn(key, "", text)) }
 		text := poolLacks(o.Machines)
@@ -111,7 +112,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 }
 
 // poolLacks says what each machine lacks that can keep no pool.
-func poolLacks(machines []registry.Machine) string {
+func poolLacks(machines []record.Machine) string {
 	var all []string
 	for _, m := range machines {
 		if lack := m.PoolLack(); lack != "" {

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -153,7 +154,7 @@ func (d *disks) move(from, to string) error {
 }
 
 // begin requests the move to m2, and returns when it is in a phase.
-func (d *disks) begin(phase registry.MovePhase) (batch string) {
+func (d *disks) begin(phase record.MovePhase) (batch string) {
 	batch, err := d.reg.RequestVolumeMove(d.Context(), "rows", "m1", "m2")
 	d.ok(err)
 	for {
@@ -188,8 +189,8 @@ func TestAVolumeMoveLosesNoRowWhereverItIsInterrupted(t *testing.T) {
 		"partition": func(d *disks, id string) { d.setCut(id, true); time.Sleep(time.Minute); d.setCut(id, false) },
 	}
 	const ms = time.Millisecond
-	for phase, delays := range map[registry.MovePhase][]time.Duration{
-		registry.MovePreparing: {0}, registry.MoveStopping: {500 * ms}, registry.MoveCopying: {7000 * ms, 12000 * ms}, registry.MoveStarting: {0, 200 * ms, 2000 * ms},
+	for phase, delays := range map[record.MovePhase][]time.Duration{
+		record.MovePreparing: {0}, record.MoveStopping: {500 * ms}, record.MoveCopying: {7000 * ms, 12000 * ms}, record.MoveStarting: {0, 200 * ms, 2000 * ms},
 	} {
 		for _, delay := range delays {
 			for name, fault := range faults {
@@ -255,7 +256,7 @@ func TestAVolumeMoveWaitsForItsUnitsAfterItsRecordWasReplaced(t *testing.T) {
 		d.setBroken("m2", true)
 		d.want(d.move("m1", "m2"), ".*failed.*")
 		d.setBroken("m1", true)
-		later := registry.Move{Cause: registry.MoveVolume, From: "m1", To: "m3", Phase: registry.MoveCancelled, Volumes: []unit.Volume{{Name: "rows"}}}
+		later := record.Move{Cause: record.MoveVolume, From: "m1", To: "m3", Phase: record.MoveCancelled, Volumes: []unit.Volume{{Name: "rows"}}}
 		left, err := deploy.MoveVolume(d.limited(), d.client, "rows", "m2", "m1", func(step string) {
 			if strings.Contains(step, ": complete") {
 				d.ok(d.reg.AddMove(d.Context(), later))
@@ -269,7 +270,7 @@ func TestAVolumeMoveWaitsForItsUnitsAfterItsRecordWasReplaced(t *testing.T) {
 func TestVolumesMoveWithoutLoadedUsers(t *testing.T) {
 	simulateDisks(t, func(d *disks) {
 		for _, name := range []string{"app.service", "db.container"} {
-			d.ok(d.reg.SetDesiredState(d.Context(), name, registry.Inactive))
+			d.ok(d.reg.SetDesiredState(d.Context(), name, record.Inactive))
 		}
 		d.ok(d.move("m1", "m2"))
 		d.deploy(shopWithData)
@@ -298,7 +299,7 @@ func TestNothingStopsForAnImpossibleVolumeMove(t *testing.T) {
 		"m2 has its own data":          func(d *disks) { d.deploy(other + "Volume=/srv:/r\n[X-Fleet]\nMachineID=m2\nUntie=/srv") },
 		"no such file.*volume forget": func(d *disks) {
 			d.deploy(other + "Volume=rows:/r\nVolume=never:/n")
-			d.ok(d.reg.SetDesiredState(d.Context(), "other.container", registry.Inactive))
+			d.ok(d.reg.SetDesiredState(d.Context(), "other.container", record.Inactive))
 			time.Sleep(time.Minute)
 			d.ok(os.RemoveAll(d.dir + "/m1/never"))
 		},
@@ -332,7 +333,7 @@ func TestANewUserOrACordonEndsTheCopy(t *testing.T) {
 		func(d *disks) { d.ok(d.client.SetMachineState(d.Context(), "m2", schedule.Cordoned)) },
 	} {
 		simulateDisks(t, func(d *disks) {
-			d.begin(registry.MoveCopying)
+			d.begin(record.MoveCopying)
 			time.Sleep(7 * time.Second)
 			interrupt(d)
 			time.Sleep(time.Minute)
@@ -348,17 +349,17 @@ func TestFilesAreServedOnlyWhileTheirMoveIsCopying(t *testing.T) {
 			d.copier(d.reg, machine).ServeHTTP(w, httptest.NewRequest(http.MethodGet, fmt.Sprintf("/?part=files&batch=%s&volume=%d", batch, volume), nil))
 			return w.Code
 		}
-		d.want(status("m1", d.begin(registry.MovePreparing), 0), "404")
-		d.want(status("m1", d.begin(registry.MoveStopping), 0), "404")
-		batch := d.begin(registry.MoveCopying)
+		d.want(status("m1", d.begin(record.MovePreparing), 0), "404")
+		d.want(status("m1", d.begin(record.MoveStopping), 0), "404")
+		batch := d.begin(record.MoveCopying)
 		d.want([]int{status("m1", batch, 0), status("m1", batch, 3), status("m1", batch, -1), status("m1", "other", 0), status("m2", batch, 0)}, ".200( 404)+.")
-		d.want(status("m1", d.begin(registry.MoveStarting), 0), "404")
+		d.want(status("m1", d.begin(record.MoveStarting), 0), "404")
 	})
 }
 
 func TestAWriteToAVolumeThatIsCopiedAlreadyFailsTheMove(t *testing.T) {
 	simulateDisks(t, func(d *disks) {
-		d.begin(registry.MoveCopying)
+		d.begin(record.MoveCopying)
 		time.Sleep(7 * time.Second)
 		_, err := os.Stat(d.dir + "/m2/rows/table")
 		d.ok(errors.Join(err, os.WriteFile(d.dir+"/m1/rows/late", nil, 0o600)))
@@ -444,7 +445,7 @@ func TestNoUnitStartsOnAnOldCopyOfForgottenData(t *testing.T) {
 func TestAnAcceptNamesTheOldCopiesThatItTakes(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(dbOnM1 + strings.NewReplacer("db", "other", "rows", "pages", "wal", "log").Replace(dbOnM1))
-		w.ok(w.client.SetDesiredState(w.Context(), db, registry.Loaded))
+		w.ok(w.client.SetDesiredState(w.Context(), db, record.Loaded))
 		time.Sleep(ttl)
 		w.haveFiles(presences{
 			"m2 rows":     {Exists: true, Mark: epoch.Left("m1")},
@@ -462,11 +463,11 @@ func TestAnAcceptNamesTheOldCopiesThatItTakes(t *testing.T) {
 func TestDataThatAMoveHasBroughtIsMissedBeforeItsFirstStart(t *testing.T) {
 	simulateDisks(t, func(d *disks) {
 		for _, name := range []string{"app.service", db} {
-			d.ok(d.reg.SetDesiredState(d.Context(), name, registry.Inactive))
+			d.ok(d.reg.SetDesiredState(d.Context(), name, record.Inactive))
 		}
 		d.ok(d.move("m1", "m2"))
 		d.swap("m2", "rows")
-		d.ok(d.reg.SetDesiredState(d.Context(), db, registry.Launched))
+		d.ok(d.reg.SetDesiredState(d.Context(), db, record.Launched))
 		d.want(d.problems(), ".*waits for its data on m2: volume rows is missing.*")
 	})
 }

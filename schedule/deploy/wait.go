@@ -13,7 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -34,7 +34,7 @@ type Event struct {
 	Change  *Change       // is about to be sent
 	Rollout *api.Rollout  // has a new state
 	Waiting []*UnitError  // are the units that have not yet passed; sent after each look at the cluster
-	Parted  *registry.Tie // is a tie of one of the units that does not hold, but is no error
+	Parted  *record.Tie   // is a tie of one of the units that does not hold, but is no error
 	Warning *Warning      // is about a unit that works
 	Build   *Build        // is about to begin
 	Secret  *SecretChange // is about to be stored
@@ -54,14 +54,14 @@ func (o WaitOptions) report(e Event) {
 	}
 }
 
-func (o WaitOptions) graceOf(u registry.Unit) time.Duration {
+func (o WaitOptions) graceOf(u record.Unit) time.Duration {
 	return cmp.Or(o.Grace, trial.Grace(u))
 }
 
 // UnitError says why a unit does not work.
 type UnitError struct {
 	Unit    string
-	Verdict registry.Verdict
+	Verdict record.Verdict
 	// After is the time limit if the wait has timed out. The unit may then still come to work.
 	After time.Duration
 
@@ -111,7 +111,7 @@ func Wait(ctx context.Context, c *api.Client, names []string, o WaitOptions) err
 
 // goal is a unit as it should be.
 type goal struct {
-	registry.Unit
+	record.Unit
 	exact   bool // the unit must have this file
 	grace   time.Duration
 	sources []quadlet.Source
@@ -154,7 +154,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 	})
 	reportFinishing(goals, status, o)
 	errs := []error{err}
-	var names registry.Names
+	var names record.Names
 	if len(w.failed) > 0 {
 		names, _ = c.Names(ctx) // without them, the errors have short IDs
 	}
@@ -170,7 +170,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 	for _, t := range status.Parted {
 		switch {
 		case !slices.ContainsFunc(goals, func(g goal) bool { return g.Name == t.Unit || g.Name == t.Other }):
-		case t.State == registry.TieBroken:
+		case t.State == record.TieBroken:
 			errs = append(errs, fmt.Errorf("%s; %s", t, t.Advice()))
 		default:
 			o.report(Event{Parted: &t})
@@ -195,7 +195,7 @@ func newWaiter(timeout time.Duration) *waiter {
 // observe records the failures of a unit, and returns the verdicts whose result is open.
 func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 	if s.DesiredState != g.DesiredState || g.exact && s.Hash != g.Hash.String() {
-		s.Verdicts = []registry.Verdict{{Kind: registry.Stopped, Reason: "was stopped, changed or destroyed in the meantime"}}
+		s.Verdicts = []record.Verdict{{Kind: record.Stopped, Reason: "was stopped, changed or destroyed in the meantime"}}
 	}
 	now, limit := time.Now(), cmp.Or(w.timeout, g.StartLimit())
 	limit = min(limit, cmp.Or(g.Options.HealthTimeout, limit))
@@ -207,20 +207,20 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		if trial.Works(v) && !w.worked[key] {
 			w.worked[key], w.begin = true, now
 		}
-		if v.Cause == registry.CauseCopy {
+		if v.Cause == record.CauseCopy {
 			w.begin = now
 		}
 		v.Detail = quadlet.Entry{Sources: g.sources}.AddLine(v.Detail)
 		passed, failure := w.trials[key].Observe(now, v)
-		isBusy := v.Cause == registry.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == registry.CauseHung || v.Kind == registry.Starting)
-		if failure != nil && g.DesiredState == registry.Loaded && v.Cause == registry.CauseExit {
+		isBusy := v.Cause == record.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == record.CauseHung || v.Kind == record.Starting)
+		if failure != nil && g.DesiredState == record.Loaded && v.Cause == record.CauseExit {
 			failure.Detail = "it stays failed until its next run; to run it now: fleetctl start " + g.Name
 		}
 		switch age := now.Sub(w.begin); {
-		case w.failed[key] != nil || passed || v.OK && g.DesiredState == registry.Loaded:
+		case w.failed[key] != nil || passed || v.OK && g.DesiredState == record.Loaded:
 		case failure != nil:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: *failure}
-		case v.Kind == registry.Unplaced && age > placeWait:
+		case v.Kind == record.Unplaced && age > placeWait:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
 		case v.Code == code.UnitSlowStart && age > w.timeout:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
@@ -258,13 +258,13 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 			}
 			ended = ended && !r.Unfinished()
 			state := fmt.Sprint(r.State, r.Message, len(r.Machines))
-			if reported[r.Unit] == state || strings.HasPrefix(reported[r.Unit], string(registry.RolloutFailed)) {
+			if reported[r.Unit] == state || strings.HasPrefix(reported[r.Unit], string(record.RolloutFailed)) {
 				continue
 			}
 			reported[r.Unit] = state
 			o.report(Event{Rollout: &r})
 			// One failed unit fails the rollouts of its whole group. Only its own rollout has a machine.
-			if r.State == registry.RolloutFailed && (failed == nil || r.MachineID != "") {
+			if r.State == record.RolloutFailed && (failed == nil || r.MachineID != "") {
 				failed = &RolloutError{r}
 			}
 		}
@@ -290,7 +290,7 @@ func findSlowStart(s api.Status, names []string) *UnitError {
 				return false
 			}
 			hasNewFile := u.Global || r.Hash == u.Hash
-			return r.State != registry.RolloutUpdating || !hasNewFile
+			return r.State != record.RolloutUpdating || !hasNewFile
 		})
 		if u.Verdict.Code == code.UnitSlowStart && !isReplaced {
 			return &UnitError{Unit: name, Verdict: u.Verdict}

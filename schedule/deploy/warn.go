@@ -13,14 +13,15 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // This file finds what would work on one host, but may not work in this cluster.
 
-func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning) {
+func (c cluster) warnAboutChange(u Unit, next record.Unit) (warnings []Warning) {
 	old := c.units[u.Name]
 	_, before := old.File.SplitFiles()
 	_, after := next.File.SplitFiles()
@@ -77,9 +78,9 @@ func (c cluster) warnAboutLeftData(u Unit, next unit.Profile) (warnings []Warnin
 }
 
 // warnAboutLosses names the protections and sites that the folder no longer has, as in a checkout without its override file.
-func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
+func (p *Plan) warnAboutLosses(c cluster, units []record.Unit) {
 	const leavesPool = "Copies=, so its volumes leave the pool, and their units restart"
-	settings := func(u registry.Unit) (all []string) {
+	settings := func(u record.Unit) (all []string) {
 		if u.Options.Copies > 0 {
 			all = append(all, leavesPool)
 		}
@@ -112,8 +113,8 @@ func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
 	}
 }
 
-func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []registry.Unit) error {
-	if !slices.ContainsFunc(units, func(u registry.Unit) bool { return len(u.Options.Secrets)+len(u.Profile.Secrets) > 0 }) {
+func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []record.Unit) error {
+	if !slices.ContainsFunc(units, func(u record.Unit) bool { return len(u.Options.Secrets)+len(u.Profile.Secrets) > 0 }) {
 		return nil
 	}
 	secrets, err := client.Secrets(ctx)
@@ -124,7 +125,7 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []reg
 		for i, name := range slices.Concat(u.Options.Secrets, u.Profile.Secrets) {
 			text := fmt.Sprintf("secret %s does not exist: create it with fleetctl secret set %[1]s", name)
 			switch {
-			case u.DesiredState == registry.Inactive || slices.ContainsFunc(secrets, func(s registry.SecretUse) bool { return s.Name == name }):
+			case u.DesiredState == record.Inactive || slices.ContainsFunc(secrets, func(s record.SecretUse) bool { return s.Name == name }):
 			case p.storesSecret(name):
 			case i < len(u.Options.Secrets):
 				err = errors.Join(err, errors.New(p.units[u.Name].warn("Secrets", name, text).String()))
@@ -137,34 +138,34 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []reg
 }
 
 // checkPlacement warns about units that may belong together, but will not be placed together.
-func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster, units []registry.Unit) error {
+func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster, units []record.Unit) error {
 	machines, err := client.Machines(ctx)
 	if err != nil {
 		return fmt.Errorf("list machines: %w", err)
 	}
-	var registered []registry.Machine
+	var registered []record.Machine
 	for _, m := range machines {
 		stored := m.Stored()
 		registered = append(registered, stored)
 		for _, u := range units {
-			if m.Facts[registry.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
+			if m.Facts[record.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
 					"and so control all machines: upgrade all machines, and apply again"))
 			}
 		}
 	}
-	layout := registry.NewLayout(units, registered, nil)
+	layout := layout.New(units, registered, nil)
 	for _, t := range layout.Ties {
 		isService := composefile.HasService(p.units[t.Unit].File)
-		if t.State == registry.TieBroken && isService {
+		if t.State == record.TieBroken && isService {
 			const text = "it cannot work without %s, but %s: remove that rule, or give their network driver: overlay"
 			return errors.New(p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).String())
 		}
-		if t.State != registry.TieHolds {
+		if t.State != record.TieHolds {
 			p.Warnings = distinct.Append(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
 		}
 	}
-	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return u.DesiredState == registry.Inactive })
+	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.DesiredState == record.Inactive })
 	p.warnAboutPodman(units, registered)
 	p.warnAboutAppArmor(units, registered)
 	for i, u := range units {
@@ -200,12 +201,12 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 	return nil
 }
 
-func usesHostNetwork(u registry.Unit) bool {
+func usesHostNetwork(u record.Unit) bool {
 	return u.File.Value(unit.Name(u.Name).QuadletSection(), "Network") == "host"
 }
 
 // mayBeRoot reports whether the files give a container neither another user nor a namespace. Its image may.
-func mayBeRoot(u registry.Unit) bool {
+func mayBeRoot(u record.Unit) bool {
 	section := unit.Name(u.Name).QuadletSection()
 	user, _, _ := strings.Cut(u.File.Value(section, "User"), ":")
 	namespace := u.File.Value(section, "UserNS") + u.File.Value(section, "UIDMap") + u.Profile.Owner

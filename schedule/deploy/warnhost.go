@@ -8,7 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/apparmor"
 	"github.com/strakeproject/strake/internal/release"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ import (
 
 const oldestPodman = "4.9"
 
-func (p *Plan) warnAboutPodman(units []registry.Unit, machines []registry.Machine) {
+func (p *Plan) warnAboutPodman(units []record.Unit, machines []record.Machine) {
 	newest := ""
 	for _, m := range machines {
 		if release.Compare(m.Facts["podman"], newest) > 0 {
@@ -44,7 +44,7 @@ var (
 	otherProfile    = regexp.MustCompile(`^AppArmor=|^PodmanArgs=.*(apparmor=|--privileged)`)
 )
 
-func (p *Plan) warnAboutAppArmor(units []registry.Unit, machines []registry.Machine) {
+func (p *Plan) warnAboutAppArmor(units []record.Unit, machines []record.Machine) {
 	var names []string
 	for _, m := range machines {
 		if m.Facts[apparmor.Fact] == apparmor.Blocks {

@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -171,7 +172,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	now := func() time.Time { return w.clocks.read(id) }
 	readClock := func(_ context.Context, other string) (time.Time, error) { return w.clocks.read(other), nil }
 	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey, Now: now, ReadClock: readClock, GuardData: w.guarded != nil, Level: w.guarded})
-	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
+	machine := record.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
 	if w.configure != nil {
 		w.configure(&cfg)

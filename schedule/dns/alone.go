@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -20,9 +20,9 @@ type Fallback struct {
 	// File keeps the healthy units of the other machines. Serve writes it when they change.
 	File string
 	// Machine has the ID and the PublicIP of this machine, and the registry.OverlayFact if its tunnel is up.
-	Machine registry.Machine
+	Machine record.Machine
 	// Units returns the units that are active on this machine. Required.
-	Units func(context.Context) ([]registry.Unit, error)
+	Units func(context.Context) ([]record.Unit, error)
 	// States returns the states of the units on this machine. Default: its containers have no names.
 	States func(context.Context) ([]unit.State, error)
 }
@@ -44,7 +44,7 @@ type endpoint struct {
 	isSpare bool // only the name of the instance gives it
 }
 
-func endpointOf(u registry.Unit, m registry.Machine) endpoint {
+func endpointOf(u record.Unit, m record.Machine) endpoint {
 	e := endpoint{Unit: unit.Name(u.Name), Machine: m.ID, Addr: m.PublicIP, Ports: slices.Clone(u.Options.Ports)}
 	for _, dynamic := range u.Ports { // reserved for both protocols
 		e.Ports = append(e.Ports, unit.Port{Number: dynamic}, unit.Port{Number: dynamic, UDP: true})

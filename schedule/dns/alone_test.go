@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -18,10 +19,10 @@ import (
 func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 	store := memory.New()
 	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
-	active := []registry.Unit{{Name: "web@1.service"}}
+	active := []record.Unit{{Name: "web@1.service"}}
 	fallback := &dns.Fallback{
-		File: t.TempDir() + "/names", Machine: registry.Machine{ID: "a", PublicIP: netip.MustParseAddr("10.0.0.1")},
-		Units: func(context.Context) ([]registry.Unit, error) { return active, nil },
+		File: t.TempDir() + "/names", Machine: record.Machine{ID: "a", PublicIP: netip.MustParseAddr("10.0.0.1")},
+		Units: func(context.Context) ([]record.Unit, error) { return active, nil },
 		States: func(context.Context) ([]unit.State, error) {
 			return []unit.State{{Name: "near.container", Address: netip.MustParseAddr("10.244.1.3")}}, nil
 		},

@@ -6,6 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -18,7 +19,7 @@ type container struct {
 }
 
 // containerOf returns the endpoint for the container of a unit, if it has an address.
-func containerOf(u registry.Unit, machine string, s unit.State, isHealthy bool) []endpoint {
+func containerOf(u record.Unit, machine string, s unit.State, isHealthy bool) []endpoint {
 	if !s.Address.Is4() || len(u.Profile.Networks) == 0 {
 		return nil
 	}
@@ -49,12 +50,12 @@ func withContainers(cache *registry.Cache, all []endpoint) []endpoint {
 }
 
 // containers returns the containers of the active units on this machine, and the saved ones of other units.
-func (f *Fallback) containers(units []registry.Unit, states map[string]unit.State, saved []endpoint) (all []endpoint) {
+func (f *Fallback) containers(units []record.Unit, states map[string]unit.State, saved []endpoint) (all []endpoint) {
 	for _, u := range units {
 		all = append(all, containerOf(u, f.Machine.ID, states[u.Name], true)...)
 	}
 	for _, e := range saved {
-		if e.Container != nil && e.Container.Addr.Is4() && !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Name == string(e.Unit) }) {
+		if e.Container != nil && e.Container.Addr.Is4() && !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Name == string(e.Unit) }) {
 			all = append(all, e)
 		}
 	}

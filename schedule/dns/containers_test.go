@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -15,7 +15,7 @@ func (c *cluster) create(name, machine, text string) {
 	c.ok(err)
 	f, err = f.WithFiles(map[string]string{"shop.network": "[Network]\nDriver=overlay\n", "blog.network": "[Network]\nDriver=overlay\nNetworkName=Blog\n"})
 	c.ok(err)
-	c.ok(c.reg.CreateUnit(c.Context(), name, f, registry.Launched))
+	c.ok(c.reg.CreateUnit(c.Context(), name, f, record.Launched))
 	c.ok(c.reg.Schedule(c.Context(), name, machine))
 }
 
@@ -23,7 +23,7 @@ func (c *cluster) publish(name, active, addr string) {
 	u, err := c.reg.Unit(c.Context(), name)
 	c.ok(err)
 	state := unit.State{Hash: u.Hash, Active: active, Address: netip.MustParseAddr(addr)}
-	c.ok(c.reg.PublishState(c.Context(), registry.UnitState{Unit: name, Machine: u.Machine, State: state}, time.Hour))
+	c.ok(c.reg.PublishState(c.Context(), record.UnitState{Unit: name, Machine: u.Machine, State: state}, time.Hour))
 }
 
 func TestEachNetworkHasTheNamesOfItsContainers(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -50,7 +51,7 @@ func (c *cluster) ok(err error) {
 }
 
 func (c *cluster) join(id, ip string) *registry.Registration {
-	r, err := c.reg.Join(c.Context(), registry.Machine{ID: id, PublicIP: netip.MustParseAddr(ip)}, "1", time.Hour)
+	r, err := c.reg.Join(c.Context(), record.Machine{ID: id, PublicIP: netip.MustParseAddr(ip)}, "1", time.Hour)
 	c.ok(err)
 	return r
 }
@@ -58,11 +59,11 @@ func (c *cluster) join(id, ip string) *registry.Registration {
 func (c *cluster) run(name, machine, options, active, health string) {
 	f, err := unit.Parse([]byte("[X-Fleet]\n" + options + "\n"))
 	c.ok(err)
-	c.ok(c.reg.CreateUnit(c.Context(), name, f, registry.Launched))
+	c.ok(c.reg.CreateUnit(c.Context(), name, f, record.Launched))
 	if options != "Global=true" {
 		c.ok(c.reg.Schedule(c.Context(), name, machine))
 	}
-	state := registry.UnitState{Unit: name, Machine: machine, State: unit.State{Hash: f.Hash(), Active: active}, Health: health}
+	state := record.UnitState{Unit: name, Machine: machine, State: unit.State{Hash: f.Hash(), Active: active}, Health: health}
 	c.ok(c.reg.PublishState(c.Context(), state, time.Hour))
 }
 
@@ -103,7 +104,7 @@ func TestNamesFollowTheHealthyUnits(t *testing.T) {
 	c.join("d", "fd00::4")
 	c.run("web@1.service", "a", "Ports=80", "active", "")
 	c.run("web@2.service", "a", "Ports=443/udp", "active", "")
-	c.run("web@3.service", "b", "Ports=dynamic:1\nHealthCheck=true", "active", registry.Healthy)
+	c.run("web@3.service", "b", "Ports=dynamic:1\nHealthCheck=true", "active", record.Healthy)
 	c.ok(c.reg.SetPorts(t.Context(), "web@3.service", "b", []uint16{20000}))
 	c.run("web@failed.service", "c", "Ports=1", "failed", "")
 	c.run("web@unhealthy.service", "c", "HealthCheck=false", "active", "exit status 1")
@@ -125,7 +126,7 @@ func TestNamesFollowTheHealthyUnits(t *testing.T) {
 	// The states of these units stay in the registry.
 	c.ok(b.Leave(t.Context()))
 	c.await("A", "web.x", "10.0.0.1")
-	c.ok(c.reg.SetDesiredState(t.Context(), "web@1.service", registry.Loaded))
+	c.ok(c.reg.SetDesiredState(t.Context(), "web@1.service", record.Loaded))
 	c.ok(c.reg.Reschedule(t.Context(), "web@2.service", "a", "c"))
 	c.await("A", "web.x", "NXDOMAIN")
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -23,7 +23,7 @@ type private struct {
 
 // privateOf returns nil if the name of a unit gives its machine. A container with a private address needs its
 // machine only if it publishes all its ports, and the network of the machines is private.
-func privateOf(u registry.Unit, m registry.Machine, s unit.State) *private {
+func privateOf(u record.Unit, m record.Machine, s unit.State) *private {
 	if !s.Private.IsValid() {
 		return nil
 	}
@@ -49,7 +49,7 @@ func privateOf(u registry.Unit, m registry.Machine, s unit.State) *private {
 	return p
 }
 
-func hasTunnel(m registry.Machine) bool { return m.Facts[registry.OverlayFact] != "" }
+func hasTunnel(m record.Machine) bool { return m.Facts[record.OverlayFact] != "" }
 
 // label returns the first label of the target of an SRV record. The instances on one machine differ in it.
 func (p *private) label() string { return strings.ReplaceAll(p.Addr.String(), ".", "-") }

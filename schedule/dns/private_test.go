@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/dns"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 const private = "10.244.1.239"
 
 func (c *cluster) joinWithTunnel(id, addr string) {
-	m := registry.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{registry.OverlayFact: "10.244.1.0"}}
+	m := record.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{record.OverlayFact: "10.244.1.0"}}
 	_, err := c.reg.Join(c.Context(), m, "1", time.Hour)
 	c.ok(err)
 }
@@ -26,7 +26,7 @@ func (c *cluster) runPrivate(name, machine, lines string) {
 	stored, err := c.reg.Unit(c.Context(), name)
 	c.ok(err)
 	state := unit.State{Hash: stored.Hash, Active: "active", Private: netip.MustParseAddr(private)}
-	c.ok(c.reg.PublishState(c.Context(), registry.UnitState{Unit: name, Machine: machine, State: state}, time.Hour))
+	c.ok(c.reg.PublishState(c.Context(), record.UnitState{Unit: name, Machine: machine, State: state}, time.Hour))
 }
 
 func TestTheNameOfAContainerLeadsThroughTheTunnel(t *testing.T) {

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,10 +23,10 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 	isPlanned := func(s schedule.Step) bool {
 		return s.To != "" && (s.Cause == schedule.CodeDraining || s.Cause == schedule.CodeRebalance)
 	}
-	busy := map[string]registry.MovePhase{}
+	busy := map[string]record.MovePhase{}
 	for _, m := range l.cache.Moves() {
 		for _, name := range m.Units {
-			if !m.Finished() && (busy[name] == "" || busy[name] == registry.MoveRequested) {
+			if !m.Finished() && (busy[name] == "" || busy[name] == record.MoveRequested) {
 				busy[name] = m.Phase
 			}
 		}
@@ -36,11 +38,11 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 			if !isPlanned(s) || taken[s.Unit] {
 				continue
 			}
-			m := registry.Move{Units: append(layout.Group(s.Unit), s.Unit), Cause: registry.MoveRebalance, From: s.From, To: s.To, Batch: batch, Wave: s.Wave}
+			m := record.Move{Units: append(layout.Group(s.Unit), s.Unit), Cause: record.MoveRebalance, From: s.From, To: s.To, Batch: batch, Wave: s.Wave}
 			m.Units = onMachine(l.cache, m.Units, s.From)
 			if slices.Sort(m.Units); s.Cause == schedule.CodeDraining {
 				u, _ := l.cache.Unit(s.Unit)
-				m.Cause, m.Tried = registry.MoveDrain, u.LastMove(registry.MoveDrain).Tried
+				m.Cause, m.Tried = record.MoveDrain, u.LastMove(record.MoveDrain).Tried
 			}
 			for _, name := range append(layout.Group(s.Unit), s.Unit) {
 				taken[name] = true
@@ -51,7 +53,7 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 		}
 	}
 	for _, s := range steps {
-		isAdmitted := busy[s.Unit] != "" && busy[s.Unit] != registry.MoveRequested || l.arranged[s.Unit].Move != nil
+		isAdmitted := busy[s.Unit] != "" && busy[s.Unit] != record.MoveRequested || l.arranged[s.Unit].Move != nil
 		if s.Cause != schedule.CodeInactive && (l.isKept(s) || taken[s.Unit] || isAdmitted && s.From != "" || l.layout.BlocksWayBack(s.Unit, s.To)) {
 			l.updateUnit(s.Unit)
 		} else {
@@ -67,7 +69,7 @@ func (l *leader) isKept(s schedule.Step) bool {
 		return false
 	}
 	u, _ := l.cache.Unit(s.Unit)
-	return u.DesiredState != registry.Inactive
+	return u.DesiredState != record.Inactive
 }
 
 // isOutdated reports whether a move of the unit has ended since the plan began.
@@ -85,25 +87,25 @@ func onMachine(cache *registry.Cache, names []string, machine string) []string {
 
 // admit completes a requested move with its group and its machine. It returns the move unchanged while
 // one of the units has another move.
-func (r *rollouts) admit(m registry.Move) registry.Move {
+func (r *rollouts) admit(m record.Move) record.Move {
 	if m.Volumes != nil {
 		return r.admitVolumes(m)
 	}
 	group := slices.Concat(m.Units[:1], onMachine(r.cache, r.layout.Group(m.Units[0]), m.From))
-	if r.awaitsWave(m) || slices.ContainsFunc(r.unitsOf(registry.Move{Units: group}), func(u registry.Unit) bool { return u.Move != nil }) {
+	if r.awaitsWave(m) || slices.ContainsFunc(r.unitsOf(record.Move{Units: group}), func(u record.Unit) bool { return u.Move != nil }) {
 		return m
 	}
-	if m.Cause == registry.MoveRestart {
-		return enter(m, registry.MovePending, "")
+	if m.Cause == record.MoveRestart {
+		return enter(m, record.MovePending, "")
 	}
 	m.Units = group
 	isPlanned := func(id string) bool { return id == m.To }
 	isUntried := func(id string) bool { return !slices.Contains(m.Tried, id) }
 	choices, reason := []func(string) bool{isPlanned}, r.layout.MachineName(m.To)+" has no room"
 	switch m.Cause {
-	case registry.MoveDrain:
+	case record.MoveDrain:
 		choices = []func(string) bool{func(id string) bool { return isPlanned(id) && isUntried(id) }, isUntried, func(string) bool { return true }}
-	case registry.MoveHeal:
+	case record.MoveHeal:
 		if reason = r.whyStay(m); reason == "" {
 			mayHelp := func(id string) bool {
 				to, _ := r.cache.Machine(id)
@@ -115,18 +117,18 @@ func (r *rollouts) admit(m registry.Move) registry.Move {
 	for _, allowed := range choices {
 		if to, ports := r.relocate(m, r.layout, allowed); to != "" {
 			m.To, m.Ports = to, ports
-			return enter(m, registry.MovePending, "")
+			return enter(m, record.MovePending, "")
 		}
 	}
-	if m.Cause == registry.MoveDrain { // after a cancellation, the leader could ask again without end
-		return enter(m, registry.MoveFailed, "no other machine has room")
+	if m.Cause == record.MoveDrain { // after a cancellation, the leader could ask again without end
+		return enter(m, record.MoveFailed, "no other machine has room")
 	}
 	m.Tried, m.Rounds = nil, m.Rounds+1
-	return enter(m, registry.MoveCancelled, reason)
+	return enter(m, record.MoveCancelled, reason)
 }
 
 // whyStay returns why a group must not move to heal, or "".
-func (r *rollouts) whyStay(m registry.Move) string {
+func (r *rollouts) whyStay(m record.Move) string {
 	for _, u := range r.unitsOf(m) {
 		switch home := r.layout.Home(u.Name); {
 		case home.Reason != "":
@@ -135,7 +137,7 @@ func (r *rollouts) whyStay(m registry.Move) string {
 			return u.Name + " may have data on its machine"
 		case u.Profile.Job:
 			return "it is tied to the job " + u.Name
-		case m.Rounds > 0 && r.verdict(u.Name).Kind == registry.Working:
+		case m.Rounds > 0 && r.verdict(u.Name).Kind == record.Working:
 			return "another move would interrupt " + u.Name
 		case u.Options.NotMovable || u.Options.NoHeal:
 			return u.Name + " has Movable=no or Heal=no"
@@ -146,7 +148,7 @@ func (r *rollouts) whyStay(m registry.Move) string {
 
 // relocate returns the best of the allowed machines for the units of a move, and their dynamic ports there.
 // It returns "" if none can take them all.
-func (r *rollouts) relocate(m registry.Move, l *registry.Layout, allowed func(id string) bool) (to string, ports map[string][]uint16) {
+func (r *rollouts) relocate(m record.Move, l *layout.Layout, allowed func(id string) bool) (to string, ports map[string][]uint16) {
 	c := l.Cluster()
 	for i, machine := range c.Machines {
 		if machine.ID == m.From || !allowed(machine.ID) || machine.State == schedule.Draining {

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -44,7 +46,7 @@ func (w *copyWatch) hasLasted(t groupTimer, d time.Duration) bool {
 }
 
 // tend is one round.
-func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []registry.Unit) (err error) {
+func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []record.Unit) (err error) {
 	w.used, w.next = map[groupTimer]bool{}, time.Time{}
 	defer maps.DeleteFunc(w.since, func(t groupTimer, _ time.Time) bool { return !w.used[t] })
 	if len(cache.VolumeGroups()) == 0 {
@@ -56,12 +58,12 @@ func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []reg
 		_, isUp := cache.Machine(g.Machine)
 		isLost := !isUp || g.Fault != ""
 		isDue := isLost && g.Failover > 0 && w.hasLasted(groupTimer{g.Epoch, "lost"}, g.Failover)
-		drain := slices.IndexFunc(drains, func(m registry.Move) bool { return m.Group.ID == g.ID })
+		drain := slices.IndexFunc(drains, func(m record.Move) bool { return m.Group.ID == g.ID })
 		switch {
-		case slices.ContainsFunc(moves, func(m registry.Move) bool { return changesData(m, g.ID) }):
+		case slices.ContainsFunc(moves, func(m record.Move) bool { return changesData(m, g.ID) }):
 			w.used[groupTimer{g.Epoch, "request"}] = true
 		case isDue:
-			if m, obstacle := layout.PlanGroupMove(g, registry.MoveFailover, ""); obstacle == nil && g.Holder(m.To).IsCurrent() { // else the status tells why
+			if m, obstacle := layout.PlanGroupMove(g, record.MoveFailover, ""); obstacle == nil && g.Holder(m.To).IsCurrent() { // else the status tells why
 				m.Group.Automatic = true
 				err = errors.Join(err, w.request(ctx, g, m))
 			}
@@ -74,7 +76,7 @@ func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []reg
 	return err
 }
 
-func (w *copyWatch) request(ctx context.Context, g registry.VolumeGroup, m registry.Move) error {
+func (w *copyWatch) request(ctx context.Context, g record.VolumeGroup, m record.Move) error {
 	t := groupTimer{g.Epoch, "request"}
 	if _, isRepeated := w.since[t]; isRepeated && !w.hasLasted(t, groupRetry) {
 		return nil
@@ -87,17 +89,17 @@ func (w *copyWatch) request(ctx context.Context, g registry.VolumeGroup, m regis
 }
 
 // chooseHolders adds holders until enough of them are good. It drops a holder only when enough others are current.
-func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, layout *registry.Layout, g registry.VolumeGroup) error {
+func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, l *layout.Layout, g record.VolumeGroup) error {
 	var good, ready, unready, added []string // the ready ones are current, and could start the units
 	want, names := g.Copies-1, cache.Names()
 	for _, h := range g.Holders {
 		_, isUp := cache.Machine(h.Machine)
 		_, isKnown := names[h.Machine]
-		isAllowed, obstacle := layout.CheckHolder(g, h.Machine)
+		isAllowed, obstacle := l.CheckHolder(g, h.Machine)
 		switch {
 		case !isKnown, isUp && !isAllowed, h.Filling && (!isUp || h.Error != ""):
 		case (obstacle != nil || h.Behind) && w.hasLasted(groupTimer{g.Epoch, h.Machine}, holderPatience):
-		case errors.Is(obstacle, registry.ErrNoRoom) && w.hasLasted(groupTimer{g.Epoch, "room on " + h.Machine}, roomPatience):
+		case errors.Is(obstacle, layout.ErrNoRoom) && w.hasLasted(groupTimer{g.Epoch, "room on " + h.Machine}, roomPatience):
 		default:
 			good = append(good, h.Machine)
 		}
@@ -109,17 +111,17 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, la
 	}
 	// A copy on a machine that cannot start the units now is better than none.
 	for _, mustFit := range []bool{true, false} {
-		for _, id := range layout.RankTargets(g) {
+		for _, id := range l.RankTargets(g) {
 			if len(good)+len(added) >= want || g.Holder(id) != nil || slices.Contains(added, id) {
 				continue
 			}
-			if isAllowed, obstacle := layout.CheckHolder(g, id); obstacle == nil || isAllowed && !mustFit && countUp(cache, g)+len(added) < want {
+			if isAllowed, obstacle := l.CheckHolder(g, id); obstacle == nil || isAllowed && !mustFit && countUp(cache, g)+len(added) < want {
 				added = append(added, id)
 			}
 		}
 	}
 	current := slices.Concat(ready, unready)
-	isSurplus := func(h registry.Holder) bool {
+	isSurplus := func(h record.Holder) bool {
 		_, isKnown := names[h.Machine]
 		mayImprove := len(ready) < want && !slices.Contains(current, h.Machine)
 		return !isKnown || !mayImprove && len(current) >= want && !slices.Contains(current[:want], h.Machine)
@@ -127,14 +129,14 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, la
 	if added == nil && !slices.ContainsFunc(g.Holders, isSurplus) {
 		return nil
 	}
-	return w.reg.UpdateVolumeGroup(ctx, g.ID, func(now *registry.VolumeGroup) error {
+	return w.reg.UpdateVolumeGroup(ctx, g.ID, func(now *record.VolumeGroup) error {
 		transition.HoldersChosen(now, g, isSurplus, added)
 		return nil
 	})
 }
 
 // countUp counts the holders that are up, and have no error.
-func countUp(cache *registry.Cache, g registry.VolumeGroup) (n int) {
+func countUp(cache *registry.Cache, g record.VolumeGroup) (n int) {
 	for _, h := range g.Holders {
 		if _, isUp := cache.Machine(h.Machine); isUp && h.Error == "" {
 			n++
@@ -144,10 +146,10 @@ func countUp(cache *registry.Cache, g registry.VolumeGroup) (n int) {
 }
 
 // holdersOf returns the machines that have a copy of the data of a unit's group. They keep its images, too.
-func holdersOf(layout *registry.Layout, u registry.Unit) (ids []string) {
+func holdersOf(layout *layout.Layout, u record.Unit) (ids []string) {
 	for _, g := range layout.VolumeGroups() {
 		for _, h := range g.Holders {
-			if u.Profile.NeedsSupply() && u.DesiredState != registry.Inactive && slices.Contains(g.Units, u.Name) {
+			if u.Profile.NeedsSupply() && u.DesiredState != record.Inactive && slices.Contains(g.Units, u.Name) {
 				ids = append(ids, h.Machine)
 			}
 		}

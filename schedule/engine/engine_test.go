@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -60,7 +61,7 @@ func launch(t *testing.T, reg *registry.Registry, name string, options ...string
 	t.Helper()
 	f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\n" + strings.Join(options, "\n") + "\n"))
 	if err == nil {
-		err = reg.CreateUnit(t.Context(), name, f, registry.Launched)
+		err = reg.CreateUnit(t.Context(), name, f, record.Launched)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -301,7 +302,7 @@ func TestEngineUsesItsScheduleOptions(t *testing.T) {
 		quota := func(name, cpu string, options ...string) {
 			f, err := unit.Parse([]byte("[Service]\nCPUQuota=" + cpu + "\n[X-Fleet]\n" + strings.Join(options, "\n") + "\n"))
 			must(t, err)
-			must(t, w.reg.CreateUnit(t.Context(), name, f, registry.Launched))
+			must(t, w.reg.CreateUnit(t.Context(), name, f, record.Launched))
 			synctest.Wait()
 		}
 		quota("a.service", "30%")

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -71,7 +72,7 @@ func (h *history) followMachines(ctx context.Context, retry time.Duration) {
 	}
 }
 
-func (h *history) add(e registry.Event) {
+func (h *history) add(e record.Event) {
 	e.MachineName, e.FromName = h.name(e.Machine), h.name(e.From)
 	h.recorder.Add(e)
 }
@@ -79,12 +80,12 @@ func (h *history) add(e registry.Event) {
 // recordStep records a written step. The first start of a unit is no event.
 func (l *leader) recordStep(s schedule.Step) {
 	h, wasWaiting := l.history, l.waiting[s.Unit]
-	e := registry.Event{Kind: registry.EventMove, Unit: s.Unit, Machine: s.To, From: s.From}
+	e := record.Event{Kind: record.EventMove, Unit: s.Unit, Machine: s.To, From: s.From}
 	switch delete(l.waiting, s.Unit); {
 	case s.From == "" && (s.Cause == schedule.CodeInactive || !wasWaiting):
 		return
 	case s.Cause == schedule.CodeInactive: // only this event tells where its journal is
-		e.Kind, e.Text = registry.EventUnload, fmt.Sprintf("%s leaves %s: it was unloaded", s.Unit, h.name(s.From))
+		e.Kind, e.Text = record.EventUnload, fmt.Sprintf("%s leaves %s: it was unloaded", s.Unit, h.name(s.From))
 	case s.From == "":
 		e.Text = fmt.Sprintf("%s is placed on %s", s.Unit, h.name(s.To))
 	case s.To != "":
@@ -120,18 +121,18 @@ func (l *leader) plainReason(s schedule.Step) string {
 }
 
 // recordMove records a move if it has finished, with an event for each of its units.
-func (h *history) recordMove(m registry.Move) {
+func (h *history) recordMove(m record.Move) {
 	if !m.Finished() {
 		return
 	}
-	e := registry.Event{Kind: registry.EventMove, Machine: m.To, From: m.From, Text: m.Describe(h.name), Problem: m.Phase == registry.MoveFailed}
+	e := record.Event{Kind: record.EventMove, Machine: m.To, From: m.From, Text: m.Describe(h.name), Problem: m.Phase == record.MoveFailed}
 	from, to := h.name(m.From), h.name(m.To)
 	switch {
-	case m.Cause == registry.MoveRestart:
-		e.Kind, e.Machine, e.From = registry.EventRestart, m.From, ""
-	case m.Cause == registry.MoveRestore:
-		e.Kind, m.Units = registry.EventData, nil
-	case m.Phase == registry.MoveCancelled:
+	case m.Cause == record.MoveRestart:
+		e.Kind, e.Machine, e.From = record.EventRestart, m.From, ""
+	case m.Cause == record.MoveRestore:
+		e.Kind, m.Units = record.EventData, nil
+	case m.Phase == record.MoveCancelled:
 		e.Machine, e.From, m.Units = m.From, "", m.Units[:min(len(m.Units), 1)]
 	}
 	if len(m.Units) == 0 { // a volume without users
@@ -139,13 +140,13 @@ func (h *history) recordMove(m registry.Move) {
 	}
 	for _, e.Unit = range m.Units {
 		switch {
-		case m.Cause == registry.MoveRestart && m.Phase == registry.MoveComplete:
+		case m.Cause == record.MoveRestart && m.Phase == record.MoveComplete:
 			e.Text = fmt.Sprintf("%s was restarted on %s, as a user has requested", e.Unit, from)
-		case m.Cause == registry.MoveRestart:
+		case m.Cause == record.MoveRestart:
 			e.Text = fmt.Sprintf("the restart of %s on %s has not succeeded: %s", e.Unit, from, m.Message)
-		case m.Phase == registry.MoveComplete:
+		case m.Phase == record.MoveComplete:
 			e.Text = fmt.Sprintf("%s moved from %s to %s: %s", e.Unit, from, to, h.moveReason(m))
-		case m.Phase == registry.MoveCancelled || m.To == "":
+		case m.Phase == record.MoveCancelled || m.To == "":
 			e.Text = fmt.Sprintf("%s does not move away from %s (%s): %s", e.Unit, from, m.Cause, m.Message)
 		default:
 			e.Text = fmt.Sprintf("%s failed to move from %s to %s (%s): %s", e.Unit, from, to, m.Cause, m.Message)
@@ -155,39 +156,39 @@ func (h *history) recordMove(m registry.Move) {
 }
 
 // recordRecovery records that a fail-over or a restore has replaced data.
-func (h *history) recordRecovery(m registry.Move) {
+func (h *history) recordRecovery(m record.Move) {
 	if m.IsRecovery() {
 		text := fmt.Sprintf("%s of volume %s: %s goes on with the data from %s UTC", m.Cause, m.Volumes[0].Name, h.name(m.To), m.Group.Time.Format(time.DateTime))
 		if m.Group.Undo != nil {
 			text += ", and with the units of that time"
 		}
-		h.add(registry.Event{ID: cmp.Or(m.Group.Epoch, "data "+m.Batch), Kind: registry.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == registry.MoveFailover})
+		h.add(record.Event{ID: cmp.Or(m.Group.Epoch, "data "+m.Batch), Kind: record.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == record.MoveFailover})
 	}
 }
 
-func (h *history) moveReason(m registry.Move) string {
+func (h *history) moveReason(m record.Move) string {
 	switch m.Cause {
-	case registry.MoveDrain:
+	case record.MoveDrain:
 		return h.name(m.From) + " is draining"
-	case registry.MoveReturn:
+	case record.MoveReturn:
 		return "the drain of " + h.name(m.To) + " has ended"
-	case registry.MoveHeal:
+	case record.MoveHeal:
 		return m.Units[0] + " kept failing"
-	case registry.MoveRollout:
+	case record.MoveRollout:
 		return "the new file of " + m.Units[0] + " has started there first"
-	case registry.MoveVolume:
+	case record.MoveVolume:
 		return "a user has moved the volume " + m.Volumes[0].Name
 	}
 	return string(m.Cause)
 }
 
 // endRollout stores a complete or failed rollout, and records it.
-func (r *rollouts) endRollout(ctx context.Context, next registry.Rollout) error {
+func (r *rollouts) endRollout(ctx context.Context, next record.Rollout) error {
 	if err := r.reg.SetRollout(ctx, next); err != nil {
 		return err
 	}
-	e := registry.Event{Kind: registry.EventRollout, Unit: next.Unit, Text: fmt.Sprintf("%s has its new file %s", next.Unit, next.New.Short())}
-	if next.State == registry.RolloutFailed {
+	e := record.Event{Kind: record.EventRollout, Unit: next.Unit, Text: fmt.Sprintf("%s has its new file %s", next.Unit, next.New.Short())}
+	if next.State == record.RolloutFailed {
 		where := ""
 		if next.Machine != "" {
 			where = " on " + r.history.name(next.Machine)

@@ -2,19 +2,19 @@ package engine
 
 import (
 	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // runningJob is a job that runs on one machine.
 type runningJob struct {
-	registry.Unit
+	record.Unit
 	on string
 }
 
 // findRunningJobs returns the jobs that run in this iteration.
 func (r *rollouts) findRunningJobs() (running []runningJob) {
 	for _, u := range r.units {
-		if !u.Profile.Oneshot && u.DesiredState != registry.Loaded {
+		if !u.Profile.Oneshot && u.DesiredState != record.Loaded {
 			continue
 		}
 		for _, v := range r.layout.Judge(u.Name, r.cache.States(u.Name)) {
@@ -28,7 +28,7 @@ func (r *rollouts) findRunningJobs() (running []runningJob) {
 
 // jobInTheWay says which job the rollout of a unit would cut short on a machine, or returns "". An undo waits for no
 // job, because it is the way back from one that hangs. Neither does a unit that is broken: the job may be waiting for it.
-func (r *rollouts) jobInTheWay(u registry.Unit, machine string) string {
+func (r *rollouts) jobInTheWay(u record.Unit, machine string) string {
 	if u.Rollout.IsUndo || u.Hash == u.Rollout.New {
 		return ""
 	}

@@ -6,11 +6,12 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // hasLinks reports whether a unit can have ties or data.
-func hasLinks(u registry.Unit) bool {
+func hasLinks(u record.Unit) bool {
 	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Supplies) > 0 || u.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
 }
 
@@ -19,12 +20,12 @@ func hasLinks(u registry.Unit) bool {
 func (l *leader) arrange(ctx context.Context) error {
 	before := l.arranged
 	if l.arranged = nil; !l.linked && before == nil {
-		l.layout = registry.NewLayout(nil, nil, nil)
+		l.layout = layout.New(nil, nil, nil)
 		return nil
 	}
 	units := l.cache.Units()
 	l.linked, l.layout = slices.ContainsFunc(units, hasLinks), l.cache.LayoutOf(units)
-	l.arranged = map[string]registry.Unit{}
+	l.arranged = map[string]record.Unit{}
 	var err error
 	for _, u := range units {
 		if _, was := before[u.Name]; was || l.layout.Affects(u.Name) {

@@ -14,6 +14,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -44,14 +46,14 @@ type leader struct {
 	// earlier leader has found none. It is nil before the first plan.
 	waiting map[string]bool
 	// machines are the registered machines at the time of the last plan.
-	machines []registry.Machine
+	machines []record.Machine
 	// problems are the problems that logProblems has already logged, by unit or
 	// machine.
 	problems map[string]string
 	// layout is the input of the last plan, and arranged has the units that it affects. linked
 	// is false if no unit has links.
-	layout   *registry.Layout
-	arranged map[string]registry.Unit
+	layout   *layout.Layout
+	arranged map[string]record.Unit
 	linked   bool
 	// hasLooseState is true while bindState may have work.
 	hasLooseState bool
@@ -98,7 +100,7 @@ func (l *leader) follow(ctx context.Context) {
 	l.sched, l.linked = schedule.New(l.engine.cfg.Schedule), true
 	l.hasLooseState = true
 	l.cache.TakeChanges()
-	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) || len(l.cache.Moves()) > 0 {
+	if slices.ContainsFunc(l.cache.Units(), record.Unit.RollingOut) || len(l.cache.Moves()) > 0 {
 		wait.Notify(l.rollouts.wake)
 	}
 	l.findMissing()
@@ -211,7 +213,7 @@ func (l *leader) cluster() schedule.Cluster {
 	return c
 }
 
-func (l *leader) schedulable(u registry.Unit, rules schedule.Unit) schedule.Unit {
+func (l *leader) schedulable(u record.Unit, rules schedule.Unit) schedule.Unit {
 	if _, missing := l.missing.until[u.Destination()]; missing {
 		return pinned(u.Schedulable())
 	}
@@ -311,7 +313,7 @@ func (l *leader) updateUnit(name string) {
 	l.setUnit(u, u.Schedulable())
 }
 
-func (l *leader) setUnit(u registry.Unit, rules schedule.Unit) {
+func (l *leader) setUnit(u record.Unit, rules schedule.Unit) {
 	rules = l.schedulable(u, rules)
 	l.logInvalid(l.sched.SetUnit(rules))
 	if u.Machine != "" {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -98,7 +99,7 @@ type missingMachines struct {
 }
 
 // updateTTL sets ttl to the longest TTL of the given machines.
-func (m *missingMachines) updateTTL(machines []registry.Machine) {
+func (m *missingMachines) updateTTL(machines []record.Machine) {
 	longest := time.Duration(0)
 	for _, machine := range machines {
 		longest = max(longest, cmp.Or(machine.TTL, defaultMachineTTL))

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,13 +28,13 @@ const silentMachine = "a silent machine, which may return after the outage of th
 // phaseWatch has the timers of a move in one phase. A new leader starts them again.
 type phaseWatch struct {
 	batch string
-	phase registry.MovePhase
+	phase record.MovePhase
 	begin time.Time
 	trial trial.Set
 	sites siteTrial
 
-	progress registry.MoveProgress // at begin
-	switched bool                  // the records of the volumes name Move.To
+	progress record.MoveProgress // at begin
+	switched bool                // the records of the volumes name Move.To
 }
 
 // advanceMoves takes the next step of each move. It reports whether there are unfinished ones.
@@ -68,7 +69,7 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 				r.log.Info(next.Describe(r.layout.MachineName))
 				r.history.recordMove(next)
 			}
-			if r.moves[i] = next; next.Phase == registry.MovePending { // it takes room on its machine
+			if r.moves[i] = next; next.Phase == record.MovePending { // it takes room on its machine
 				r.layout = r.cache.Layout()
 			}
 		}
@@ -81,79 +82,79 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 }
 
 // enter returns a move in another phase. It keeps the first reason for a failure.
-func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Move {
+func enter(m record.Move, phase record.MovePhase, reason string) record.Move {
 	m.Phase, m.Message = phase, cmp.Or(m.Message, reason)
 	if m.Finished() && procedure.KindOf(m) == procedure.WayBack {
 		m = endWayBack(m)
 	}
-	if m.Phase == registry.MoveFailed && !slices.Contains(m.Tried, m.To) {
+	if m.Phase == record.MoveFailed && !slices.Contains(m.Tried, m.To) {
 		m.Tried = append(slices.Clip(m.Tried), m.To)
 	}
 	return m
 }
 
 // succeed and fail return a move in the phase that follows by its procedure.
-func succeed(m registry.Move) registry.Move { return enter(m, procedure.StepOf(m).Next, "") }
+func succeed(m record.Move) record.Move { return enter(m, procedure.StepOf(m).Next, "") }
 
-func fail(m registry.Move, reason string) registry.Move {
+func fail(m record.Move, reason string) record.Move {
 	return enter(m, procedure.StepOf(m).Failed, reason)
 }
 
 // nextPhase returns the move in its next phase, or unchanged if it must wait.
-func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+func (r *rollouts) nextPhase(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	if r.isMissing(m.From) || m.To != "" && r.isMissing(m.To) {
 		w.begin, w.trial = r.now, trial.Set{}
-		if m.Phase == registry.MoveRequested { // later, the progress belongs to an agent
+		if m.Phase == record.MoveRequested { // later, the progress belongs to an agent
 			m = waitFor(m, silentMachine)
 		}
 		return m, nil
 	}
-	if m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested {
+	if m.Cause == record.MoveRestart && m.Phase == record.MoveRequested {
 		if u, _ := r.cache.Unit(m.Units[0]); u.Machine != "" {
 			m.From, m.To = u.Machine, u.Machine // another move may have come first
 		}
 	}
 	switch m.Phase {
-	case registry.MoveCopying:
+	case record.MoveCopying:
 		if m.Group.Undo != nil && m.Done && m.Message == "" {
 			return r.awaitUndo(ctx, m, w)
 		}
 		return r.awaitCopy(m, w), nil
-	case registry.MoveStarting:
+	case record.MoveStarting:
 		if m.Volumes != nil {
 			return r.startOnCopy(ctx, m, w)
 		}
 		return r.confirm(ctx, m, w)
-	case registry.MoveRestoring:
+	case record.MoveRestoring:
 		return r.confirm(ctx, m, w)
-	case registry.MoveOverlapping:
+	case record.MoveOverlapping:
 		return r.overlap(ctx, m, w)
-	case registry.MoveReturning:
+	case record.MoveReturning:
 		if !r.isUp(m.To) || r.hasStopped(m) {
 			return succeed(m), nil
 		}
 		return r.awaitTask(m, w), nil
 	}
-	guestsHaveClients := m.Phase == registry.MoveStopping && m.StartFirst && r.isUp(m.To)
+	guestsHaveClients := m.Phase == record.MoveStopping && m.StartFirst && r.isUp(m.To)
 	if !guestsHaveClients {
 		if reason := r.whyCancel(m); reason != "" {
 			if !r.reg.CanMove(r.cache.Machines()) {
 				m.Rounds++
 			}
-			return enter(m, registry.MoveCancelled, reason), nil
+			return enter(m, record.MoveCancelled, reason), nil
 		}
 	}
 	switch m.Phase {
-	case registry.MoveRequested:
+	case record.MoveRequested:
 		return r.admit(m), nil
-	case registry.MovePending:
+	case record.MovePending:
 		if r.mayBegin(m) {
-			return enter(m, registry.MovePreparing, ""), nil
+			return enter(m, record.MovePreparing, ""), nil
 		}
 		return waitFor(m, "a rollout or a move of its units"), nil
-	case registry.MovePreparing:
+	case record.MovePreparing:
 		return r.awaitPreparation(m, w), nil
-	case registry.MoveStopping:
+	case record.MoveStopping:
 		if r.hasStopped(m) || !r.isUp(m.From) { // whyCancel has ended the moves that need their source
 			return succeed(m), nil
 		}
@@ -163,7 +164,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 }
 
 // awaitPreparation ends the phase "preparing".
-func (r *rollouts) awaitPreparation(m registry.Move, w *phaseWatch) registry.Move {
+func (r *rollouts) awaitPreparation(m record.Move, w *phaseWatch) record.Move {
 	switch {
 	case !m.Done && procedure.StepOf(m).Task == procedure.ReadPoint: // restic has its own limit
 		return m
@@ -173,8 +174,8 @@ func (r *rollouts) awaitPreparation(m registry.Move, w *phaseWatch) registry.Mov
 		return fail(m, "")
 	case procedure.KindOf(m) == procedure.Extract:
 		return succeed(m)
-	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
-		return waitFor(m, fmt.Sprintf("a running job, for at most %v", registry.JobPatience))
+	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(record.JobPatience)):
+		return waitFor(m, fmt.Sprintf("a running job, for at most %v", record.JobPatience))
 	}
 	m.Keeps = r.working(m)
 	m.StartFirst = m.StartFirst || r.startsFirst(m)
@@ -182,15 +183,15 @@ func (r *rollouts) awaitPreparation(m registry.Move, w *phaseWatch) registry.Mov
 }
 
 // waitFor tells the user of a recovery why it stands still.
-func waitFor(m registry.Move, what string) registry.Move {
+func waitFor(m record.Move, what string) record.Move {
 	if m.IsRecovery() {
-		m.Progress = registry.MoveProgress{Step: "waiting for " + what}
+		m.Progress = record.MoveProgress{Step: "waiting for " + what}
 	}
 	return m
 }
 
 // awaitTask fails a move after taskLimit.
-func (r *rollouts) awaitTask(m registry.Move, w *phaseWatch) registry.Move {
+func (r *rollouts) awaitTask(m record.Move, w *phaseWatch) record.Move {
 	if r.isPast(w.begin.Add(taskLimit)) {
 		return fail(m, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit))
 	}
@@ -204,9 +205,9 @@ func (r *rollouts) isPast(t time.Time) bool {
 }
 
 // unitsOf returns the units of a move that a user has not unloaded or destroyed since.
-func (r *rollouts) unitsOf(m registry.Move) (all []registry.Unit) {
+func (r *rollouts) unitsOf(m record.Move) (all []record.Unit) {
 	for _, name := range m.Units {
-		if u, ok := r.cache.Unit(name); ok && u.DesiredState != registry.Inactive && (u.Machine != "" || u.Global() || m.IsRecovery()) {
+		if u, ok := r.cache.Unit(name); ok && u.DesiredState != record.Inactive && (u.Machine != "" || u.Global() || m.IsRecovery()) {
 			all = append(all, u)
 		}
 	}
@@ -214,7 +215,7 @@ func (r *rollouts) unitsOf(m registry.Move) (all []registry.Unit) {
 }
 
 // whyCancel returns why the units must stay where they are, or "". The leader then treats them as usual.
-func (r *rollouts) whyCancel(m registry.Move) string {
+func (r *rollouts) whyCancel(m record.Move) string {
 	from, isFromUp := r.cache.Machine(m.From)
 	to, isToUp := r.cache.Machine(cmp.Or(m.To, m.From))
 	units := r.unitsOf(m)
@@ -227,15 +228,15 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return registry.ErrNoMoves.Error()
-	case m.Cause == registry.MoveDrain && from.State != schedule.Draining && procedure.KindOf(m) != procedure.WayBack:
+	case m.Cause == record.MoveDrain && from.State != schedule.Draining && procedure.KindOf(m) != procedure.WayBack:
 		return "the drain has ended"
 	case m.Volumes != nil:
 		return r.whyKeepVolumes(m)
 	case len(units) == 0:
 		return "the unit is no longer loaded"
-	case m.Cause == registry.MoveRollout && !awaitsMove(units[0], m):
+	case m.Cause == record.MoveRollout && !awaitsMove(units[0], m):
 		return "the rollout has ended"
-	case m.Cause == registry.MoveHeal && r.verdictOn(m.Units[0], m.From).OK:
+	case m.Cause == record.MoveHeal && r.verdictOn(m.Units[0], m.From).OK:
 		return "it has worked again for a moment"
 	case to.ID != from.ID && to.State != schedule.Open:
 		return r.layout.MachineName(m.To) + " takes no units"
@@ -249,7 +250,7 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 		}
 	}
 	for _, other := range r.moves {
-		if other.Batch == m.Batch && other.Wave < m.Wave && other.Phase == registry.MoveFailed {
+		if other.Batch == m.Batch && other.Wave < m.Wave && other.Phase == record.MoveFailed {
 			return fmt.Sprintf("the %s of %s has failed", other.Cause, other.Units[0])
 		}
 	}
@@ -257,14 +258,14 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 }
 
 // awaitsWave reports whether an earlier move of the same batch is unfinished.
-func (r *rollouts) awaitsWave(m registry.Move) bool {
-	return slices.ContainsFunc(r.moves, func(o registry.Move) bool { return o.Batch == m.Batch && o.Wave < m.Wave && !o.Finished() })
+func (r *rollouts) awaitsWave(m record.Move) bool {
+	return slices.ContainsFunc(r.moves, func(o record.Move) bool { return o.Batch == m.Batch && o.Wave < m.Wave && !o.Finished() })
 }
 
 // mayBegin keeps a move from taking down more instances than MaxUnavailable allows, together with other
 // moves and rollouts. It does not wait for broken instances, which may never work.
-func (r *rollouts) mayBegin(m registry.Move) bool {
-	if m.IsRecovery() && (m.Cause == registry.MoveFailover || !r.isUp(m.From)) { // the units are down already
+func (r *rollouts) mayBegin(m record.Move) bool {
+	if m.IsRecovery() && (m.Cause == record.MoveFailover || !r.isUp(m.From)) { // the units are down already
 		return true
 	}
 	if m.Group.Undo != nil { // it ends the rollouts, whose migration may hang
@@ -284,13 +285,13 @@ func (r *rollouts) mayBegin(m registry.Move) bool {
 	return true
 }
 
-func isMoving(u registry.Unit) bool { return u.Move != nil && u.Move.Phase != registry.MovePending }
+func isMoving(u record.Unit) bool { return u.Move != nil && u.Move.Phase != record.MovePending }
 
-func isBusy(u registry.Unit) bool {
-	return isMoving(u) || u.RollingOut() && u.Rollout.State != registry.RolloutPending
+func isBusy(u record.Unit) bool {
+	return isMoving(u) || u.RollingOut() && u.Rollout.State != record.RolloutPending
 }
 
-func (r *rollouts) isGroupBusy(u registry.Unit) bool {
+func (r *rollouts) isGroupBusy(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		return other.Held || isBusy(other)
@@ -298,7 +299,7 @@ func (r *rollouts) isGroupBusy(u registry.Unit) bool {
 }
 
 // verdictOn judges a unit on one machine.
-func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
+func (r *rollouts) verdictOn(name, machine string) record.Verdict {
 	if u, _ := r.cache.Unit(name); u.Machine != machine && u.RunsOn(machine) {
 		return r.judgeGuest(u)
 	}
@@ -307,17 +308,17 @@ func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
 			return v
 		}
 	}
-	return registry.Verdict{Kind: registry.Starting, Reason: "is not loaded yet", Machine: machine}
+	return record.Verdict{Kind: record.Starting, Reason: "is not loaded yet", Machine: machine}
 }
 
 // hasRunningJob reports whether a move would interrupt a job. A restart and an undo are meant to.
-func (r *rollouts) hasRunningJob(m registry.Move) bool {
-	return m.Cause != registry.MoveRestart && m.Group.Undo == nil &&
-		slices.ContainsFunc(m.Units, func(name string) bool { return r.verdictOn(name, m.From).Cause == registry.CauseJob })
+func (r *rollouts) hasRunningJob(m record.Move) bool {
+	return m.Cause != record.MoveRestart && m.Group.Undo == nil &&
+		slices.ContainsFunc(m.Units, func(name string) bool { return r.verdictOn(name, m.From).Cause == record.CauseJob })
 }
 
 // working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.
-func (r *rollouts) working(m registry.Move) (keeps []string) {
+func (r *rollouts) working(m record.Move) (keeps []string) {
 	if len(m.Units) == 0 || m.IsRecovery() { // the goal is that all units work
 		return m.Units
 	}
@@ -331,7 +332,7 @@ func (r *rollouts) working(m registry.Move) (keeps []string) {
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(affected))) {
 		v := r.verdictOn(name, m.From)
-		if isHeal := m.Cause == registry.MoveHeal; v.OK && (!isHeal || name != m.Units[0]) || v.Kind == registry.Starting && !isHeal {
+		if isHeal := m.Cause == record.MoveHeal; v.OK && (!isHeal || name != m.Units[0]) || v.Kind == record.Starting && !isHeal {
 			keeps = append(keeps, name)
 		}
 	}
@@ -339,8 +340,8 @@ func (r *rollouts) working(m registry.Move) (keeps []string) {
 }
 
 // hasStopped also waits for the end of the published states, so that confirm sees only new ones.
-func (r *rollouts) hasStopped(m registry.Move) bool {
-	return m.Done && !slices.ContainsFunc(r.unitsOf(m), func(u registry.Unit) bool {
+func (r *rollouts) hasStopped(m record.Move) bool {
+	return m.Done && !slices.ContainsFunc(r.unitsOf(m), func(u record.Unit) bool {
 		_, has := r.states(u)[m.Actor()]
 		return has
 	})
@@ -362,21 +363,21 @@ func (r *rollouts) isMissing(machine string) bool {
 }
 
 // confirm schedules the units to the site of the move, and waits until they work there.
-func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+func (r *rollouts) confirm(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	bad := procedure.StepOf(m).Failed
 	hasWayBack := r.isUp(m.From)
 	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
 		hasWayBack = hasWayBack && (r.layout.Home(u.Name).Reason == "" || m.Volumes != nil)
 	}
 	switch {
-	case m.Phase == registry.MoveRestoring && !hasWayBack:
-		return enter(m, registry.MoveFailed, ""), nil
+	case m.Phase == record.MoveRestoring && !hasWayBack:
+		return enter(m, record.MoveFailed, ""), nil
 	case !hasWayBack || m.From == m.To:
-		bad = registry.MoveFailed
+		bad = record.MoveFailed
 	}
-	if m.Phase == registry.MoveStarting && !r.isUp(m.To) {
-		if bad == registry.MoveReturning { // no agent is left to stop the units
-			bad = registry.MoveRestoring
+	if m.Phase == record.MoveStarting && !r.isUp(m.To) {
+		if bad == record.MoveReturning { // no agent is left to stop the units
+			bad = record.MoveRestoring
 		}
 		return enter(m, bad, r.layout.MachineName(m.To)+" is out of reach"), nil
 	}
@@ -393,8 +394,8 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 }
 
 // place writes the placements that are missing, and reports whether there were any.
-func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err error) {
-	away := slices.DeleteFunc(r.unitsOf(m), func(u registry.Unit) bool { return u.Global() || u.Machine == m.Site() })
+func (r *rollouts) place(ctx context.Context, m record.Move) (wrote bool, err error) {
+	away := slices.DeleteFunc(r.unitsOf(m), func(u record.Unit) bool { return u.Global() || u.Machine == m.Site() })
 	if len(away) > 1 {
 		if err := r.reg.Hold(ctx, m.Units); err != nil {
 			return false, err
@@ -402,11 +403,11 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
 	}
 	cause := schedule.Code(m.Cause)
-	if m.Cause == registry.MoveDrain {
+	if m.Cause == record.MoveDrain {
 		cause = schedule.CodeDraining
 	}
 	for _, u := range away {
-		if g := u.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == registry.MoveRollout && u.Name == m.Units[0] {
+		if g := u.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			err = r.reg.SwapFile(ctx, u.Name, u.Hash, g.Hash)
 		}
 		if ports := m.Ports[u.Name]; err == nil && ports != nil && m.Site() == m.To { // From keeps its ports for the way back
@@ -426,9 +427,9 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 }
 
 // observeMove reports whether all of Move.Keeps have passed their trial on a machine, or why one has failed.
-func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (passed bool, problem string) {
+func (r *rollouts) observeMove(m record.Move, machine string, w *phaseWatch) (passed bool, problem string) {
 	var units []trial.Unit
-	for _, u := range r.unitsOf(registry.Move{Units: m.Keeps}) {
+	for _, u := range r.unitsOf(record.Move{Units: m.Keeps}) {
 		if u.Guest != nil && u.Machine != machine {
 			u = r.asGuest(u)
 		}
@@ -438,7 +439,7 @@ func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (
 	if f != nil {
 		return false, f.Name + " " + f.Verdict.On(r.layout.MachineName(machine)) + dataHint(f.Verdict)
 	}
-	if isReturning := machine != m.To; m.Cause == registry.MoveRollout && !isReturning {
+	if isReturning := machine != m.To; m.Cause == record.MoveRollout && !isReturning {
 		changed, _ := r.cache.Unit(m.Units[0])
 		return r.observeSites(&w.sites, changed, units, passed)
 	}

@@ -12,8 +12,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,22 +29,22 @@ type update struct {
 }
 
 // verdict judges a unit that is not global.
-func (r *rollouts) verdict(name string) registry.Verdict {
+func (r *rollouts) verdict(name string) record.Verdict {
 	return r.layout.Judge(name, r.cache.States(name))[0]
 }
 
 // isGathered reports whether the units of a group are loaded on one machine, as far as they can be.
-func (r *rollouts) isGathered(u registry.Unit) bool {
+func (r *rollouts) isGathered(u record.Unit) bool {
 	group := r.layout.Group(u.Name)
 	return !u.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		_, isLoaded := r.states(other)[other.Machine]
 		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)
-		return mustMove || !isLoaded && r.verdict(name).Kind == registry.Starting
+		return mustMove || !isLoaded && r.verdict(name).Kind == record.Starting
 	}))
 }
 
-func (r *rollouts) isGroupMoving(u registry.Unit) bool {
+func (r *rollouts) isGroupMoving(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		return other.Move != nil
@@ -51,13 +52,13 @@ func (r *rollouts) isGroupMoving(u registry.Unit) bool {
 }
 
 // isHomeless reports whether no machine can run a unit with its present file.
-func (r *rollouts) isHomeless(u registry.Unit) bool {
-	return r.verdict(u.Name).Kind == registry.Unplaced
+func (r *rollouts) isHomeless(u record.Unit) bool {
+	return r.verdict(u.Name).Kind == record.Unplaced
 }
 
 // fetched reports whether a machine has looked for the secrets and images of a unit's next file, and
 // what it lacks. A machine that does not have the unit yet has nothing to lose.
-func (r *rollouts) fetched(u registry.Unit, machine string) (done bool, missing string) {
+func (r *rollouts) fetched(u record.Unit, machine string) (done bool, missing string) {
 	s, isLoaded := r.states(u)[machine]
 	switch m, _ := r.cache.Machine(machine); {
 	case u.Rollout.ID == "" || !m.Moves || !isLoaded || s.State.Hash == u.Rollout.New:
@@ -69,7 +70,7 @@ func (r *rollouts) fetched(u registry.Unit, machine string) (done bool, missing 
 }
 
 // keeps returns Rollout.Keeps for a rollout that begins.
-func (r *rollouts) keeps(u registry.Unit) []string {
+func (r *rollouts) keeps(u record.Unit) []string {
 	return slices.DeleteFunc(r.layout.Group(u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		v := r.verdict(name)
@@ -80,7 +81,7 @@ func (r *rollouts) keeps(u registry.Unit) []string {
 
 // obstacle returns why the new file of a unit would part it from its data or its group, or "". It
 // assumes that all other rollouts succeed.
-func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error) {
+func (r *rollouts) obstacle(ctx context.Context, u record.Unit) (string, error) {
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
 	if id := next.Options.MachineID; next.Options.PinFirst && u.Pinned != "" && id != u.Options.MachineID && !strings.HasPrefix(u.Pinned, id) {
 		if home := r.layout.Home(u.Name); home.Machine == u.Pinned {
@@ -94,7 +95,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	units := r.cache.Units()
 	present := slices.Clone(units)
 	for i, other := range units {
-		if present[i].Rollout = nil; other.RollingOut() && other.Rollout.State != registry.RolloutFailed {
+		if present[i].Rollout = nil; other.RollingOut() && other.Rollout.State != record.RolloutFailed {
 			f, err := r.file(ctx, other.Name, other.Rollout.New)
 			if err != nil {
 				return "", err
@@ -104,10 +105,10 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	}
 	before, after := r.cache.LayoutOf(present), r.cache.LayoutOf(units)
 	for _, t := range after.Ties {
-		wasApart := slices.ContainsFunc(before.Ties, func(old registry.Tie) bool {
-			return old.State != registry.TieHolds && old.Unit == t.Unit && old.Other == t.Other
+		wasApart := slices.ContainsFunc(before.Ties, func(old record.Tie) bool {
+			return old.State != record.TieHolds && old.Unit == t.Unit && old.Other == t.Other
 		})
-		if t.State == registry.TieBroken && (t.Unit == u.Name || t.Other == u.Name) && !wasApart {
+		if t.State == record.TieBroken && (t.Unit == u.Name || t.Other == u.Name) && !wasApart {
 			return t.String() + "; " + t.Advice(), nil
 		}
 	}
@@ -124,7 +125,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 }
 
 // observe reports whether a unit with its new file and Rollout.Keeps have passed their trial, or why not.
-func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool, problem string) {
+func (r *rollouts) observe(u, next record.Unit, v record.Verdict) (done bool, problem string) {
 	key := unitOnMachine{u.Name, v.Machine}
 	up := r.updates[key]
 	if up == nil || up.hash != next.Hash {
@@ -137,7 +138,7 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	units := []trial.Unit{r.onTrial(next, v)}
 	units[0].Changed = true
 	for _, name := range u.Rollout.Keeps {
-		if other, _ := r.cache.Unit(name); other.DesiredState == registry.Launched {
+		if other, _ := r.cache.Unit(name); other.DesiredState == record.Launched {
 			units = append(units, r.onTrial(other, r.verdict(name)))
 		}
 	}
@@ -155,20 +156,20 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 		return false, r.noMachine(r.whyUnplaced(u.Name), next, r.layout.Home(u.Name))
 	case f.State.Run.Unchecked:
 		return false, fmt.Sprintf("unit has not passed its health check after %v", f.After)
-	case v.Kind == registry.Unhealthy:
+	case v.Kind == record.Unhealthy:
 		return false, fmt.Sprintf("unit is not healthy after %v: %s", f.After, f.State.Health)
 	}
 	return false, fmt.Sprintf("unit is not active after %v", f.After)
 }
 
 // noMachine returns the message of a rollout whose file fits nowhere. If data binds the unit, it names the ways out.
-func (r *rollouts) noMachine(why string, u registry.Unit, home registry.Home) string {
+func (r *rollouts) noMachine(why string, u record.Unit, home layout.Home) string {
 	message := "no machine can run the unit: " + why
 	hasOnlyPin := home.Machine != "" && len(u.Profile.Volumes) == 0
 	if home.Reason == "" || hasOnlyPin {
 		return message
 	}
-	isOut := func(v registry.Volume) bool {
+	isOut := func(v record.Volume) bool {
 		_, isUp := r.cache.Machine(v.Machine)
 		isOfGroup := v.UsedBy(u.Name) || slices.ContainsFunc(r.layout.Group(u.Name), v.UsedBy)
 		isWanted := slices.ContainsFunc(u.Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
@@ -181,7 +182,7 @@ func (r *rollouts) noMachine(why string, u registry.Unit, home registry.Home) st
 }
 
 // dataHint returns the end of a message about a unit that waits for its data, or "".
-func dataHint(v registry.Verdict) string {
+func dataHint(v record.Verdict) string {
 	if code.IsWrongData(string(v.Code)) {
 		return "; see: fleetctl volume accept --help"
 	}
@@ -189,7 +190,7 @@ func dataHint(v registry.Verdict) string {
 }
 
 // onTrial returns what a trial needs to know about a unit with a verdict.
-func (r *rollouts) onTrial(u registry.Unit, v registry.Verdict) trial.Unit {
+func (r *rollouts) onTrial(u record.Unit, v record.Verdict) trial.Unit {
 	m, _ := r.cache.Machine(v.Machine)
 	return trial.Unit{Unit: u, Verdict: v, State: r.states(u)[v.Machine], Tied: r.layout.Group(u.Name) != nil, Confirms: m.Moves}
 }
@@ -212,7 +213,7 @@ func (r *rollouts) forget(name string) {
 
 // failDependents fails the rollouts of the units that need a failed one, or start after it. A new
 // application must not run after the old version of its migration.
-func (r *rollouts) failDependents(ctx context.Context, failed registry.Unit, seen map[string]bool) error {
+func (r *rollouts) failDependents(ctx context.Context, failed record.Unit, seen map[string]bool) error {
 	seen[failed.Name] = true
 	group := r.layout.Group(failed.Name)
 	for _, other := range r.units {
@@ -230,13 +231,13 @@ func (r *rollouts) failDependents(ctx context.Context, failed registry.Unit, see
 		if err := r.failDependents(ctx, u, seen); err != nil {
 			return err
 		}
-		if u.RollingOut() && u.Rollout.State != registry.RolloutFailed {
+		if u.RollingOut() && u.Rollout.State != record.RolloutFailed {
 			next := *u.Rollout
 			outcome := "not replaced"
-			if next.State == registry.RolloutUpdating {
+			if next.State == record.RolloutUpdating {
 				outcome = "taken back"
 			}
-			next.State = registry.RolloutFailed
+			next.State = record.RolloutFailed
 			next.Message = outcome + ", because " + failed.Name + " has failed"
 			if err := r.reg.SetRollout(ctx, next); err != nil {
 				return err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -16,15 +17,15 @@ import (
 // This file has the steps of a move that starts first, see registry.Move.StartFirst.
 
 // startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
-func (r *rollouts) startsFirst(m registry.Move) bool {
+func (r *rollouts) startsFirst(m record.Move) bool {
 	units := r.unitsOf(m)
 	return m.From != m.To && m.Volumes == nil && r.whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
 }
 
-func (r *rollouts) isServing(u registry.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }
+func (r *rollouts) isServing(u record.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }
 
 // whyOneCopy returns why the units of a group must stop before they start elsewhere, or "".
-func (r *rollouts) whyOneCopy(units []registry.Unit) string {
+func (r *rollouts) whyOneCopy(units []record.Unit) string {
 	for _, u := range units {
 		switch {
 		case u.Options.AtMostOnce > 0:
@@ -43,14 +44,14 @@ func (r *rollouts) whyOneCopy(units []registry.Unit) string {
 }
 
 // overlap runs the units as guests on To, until they have passed their trial.
-func (r *rollouts) overlap(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+func (r *rollouts) overlap(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	units := r.unitsOf(m)
-	hasGuests := !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Guest == nil || u.Guest.Machine != m.To })
+	hasGuests := !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Guest == nil || u.Guest.Machine != m.To })
 	if !r.isUp(m.From) && r.isUp(m.To) && hasGuests { // the guests are all that is left
-		return enter(m, registry.MoveStarting, ""), nil
+		return enter(m, record.MoveStarting, ""), nil
 	}
 	if reason := r.whyCancel(m); reason != "" {
-		return enter(m, registry.MoveCancelled, reason), nil
+		return enter(m, record.MoveCancelled, reason), nil
 	}
 	if !hasGuests {
 		return m, r.addGuests(ctx, m)
@@ -70,7 +71,7 @@ func (r *rollouts) overlap(ctx context.Context, m registry.Move, w *phaseWatch) 
 }
 
 // addGuests gives To the group as a whole.
-func (r *rollouts) addGuests(ctx context.Context, m registry.Move) (err error) {
+func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
 	if len(m.Units) > 1 {
 		if err := r.reg.Hold(ctx, m.Units); err != nil {
 			return err
@@ -78,8 +79,8 @@ func (r *rollouts) addGuests(ctx context.Context, m registry.Move) (err error) {
 		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
 	}
 	for _, u := range r.unitsOf(m) {
-		g := registry.Guest{Machine: m.To, Hash: u.Hash}
-		if m.Cause == registry.MoveRollout && u.Name == m.Units[0] {
+		g := record.Guest{Machine: m.To, Hash: u.Hash}
+		if m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			if g.Hash, err = unit.ParseHash(m.Hash); err != nil {
 				return err
 			}
@@ -112,36 +113,36 @@ func (r *rollouts) removeGuests(ctx context.Context) (failed bool) {
 }
 
 // asGuest returns a unit with the file of its guest.
-func (r *rollouts) asGuest(u registry.Unit) registry.Unit {
+func (r *rollouts) asGuest(u record.Unit) record.Unit {
 	if f, ok := r.files[fileOfUnit{u.Name, u.Guest.Hash}]; ok {
 		u.File, u.Hash, u.Options, u.Profile = f.File, f.Hash, f.Options, f.Profile
 	}
 	return u
 }
 
-func (r *rollouts) judgeGuest(u registry.Unit) registry.Verdict {
-	state := cmp.Or(r.states(u)[u.Guest.Machine], registry.UnitState{Machine: u.Guest.Machine})
-	return registry.Judge(r.asGuest(u), state, "")
+func (r *rollouts) judgeGuest(u record.Unit) record.Verdict {
+	state := cmp.Or(r.states(u)[u.Guest.Machine], record.UnitState{Machine: u.Guest.Machine})
+	return record.Judge(r.asGuest(u), state, "")
 }
 
 // isLastInstance reports whether clients would lack an instance while a unit restarts in place.
-func (r *rollouts) isLastInstance(u registry.Unit, group []registry.Unit, unavailable shortfall) bool {
-	return u.Hash != u.Rollout.New && r.isServing(u) && !slices.ContainsFunc(group, func(other registry.Unit) bool {
+func (r *rollouts) isLastInstance(u record.Unit, group []record.Unit, unavailable shortfall) bool {
+	return u.Hash != u.Rollout.New && r.isServing(u) && !slices.ContainsFunc(group, func(other record.Unit) bool {
 		isSibling := other.Name != u.Name && unit.Name(other.Name).Prefix() == unit.Name(u.Name).Prefix()
-		return isSibling && unavailable[other.Name] == available && r.states(other)[other.Machine].Run.Serving == registry.ServingReady
+		return isSibling && unavailable[other.Name] == available && r.states(other)[other.Machine].Run.Serving == record.ServingReady
 	})
 }
 
 // moveForRollout returns the move that starts the new file of a unit on another machine, or why there is none.
-func (r *rollouts) moveForRollout(ctx context.Context, u registry.Unit) (m registry.Move, obstacle string, err error) {
+func (r *rollouts) moveForRollout(ctx context.Context, u record.Unit) (m record.Move, obstacle string, err error) {
 	f, err := r.file(ctx, u.Name, u.Rollout.New)
 	if err != nil {
 		return m, "", err
 	}
 	next, _ := u.WithFile(f.File) // r.file has checked it
-	m = registry.Move{
-		Units: slices.Concat([]string{u.Name}, onMachine(r.cache, r.layout.Group(u.Name), u.Machine)), Cause: registry.MoveRollout,
-		From: u.Machine, Phase: registry.MovePreparing, StartFirst: true, Hash: next.Hash.String(),
+	m = record.Move{
+		Units: slices.Concat([]string{u.Name}, onMachine(r.cache, r.layout.Group(u.Name), u.Machine)), Cause: record.MoveRollout,
+		From: u.Machine, Phase: record.MovePreparing, StartFirst: true, Hash: next.Hash.String(),
 	}
 	units := append(r.unitsOf(m), next)
 	switch obstacle = cmp.Or(r.layout.Home(u.Name).Reason, r.whyOneCopy(units)); {
@@ -149,13 +150,13 @@ func (r *rollouts) moveForRollout(ctx context.Context, u registry.Unit) (m regis
 		return m, obstacle, nil
 	case !reflect.DeepEqual(u.Profile.Links, next.Profile.Links):
 		return m, "the new file has other ties", nil
-	case slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Options.NotMovable }):
+	case slices.ContainsFunc(units, func(u record.Unit) bool { return u.Options.NotMovable }):
 		return m, "it has Movable=no", nil
 	case !r.reg.CanMove(r.cache.Machines()):
 		return m, registry.ErrNoMoves.Error(), nil
 	}
 	all := slices.Clone(r.units)
-	all[slices.IndexFunc(all, func(other registry.Unit) bool { return other.Name == u.Name })] = next
+	all[slices.IndexFunc(all, func(other record.Unit) bool { return other.Name == u.Name })] = next
 	if m.To, m.Ports = r.relocate(m, r.cache.LayoutOf(all), func(string) bool { return true }); m.To == "" {
 		return m, "no other machine can take a second copy", nil
 	}
@@ -163,22 +164,22 @@ func (r *rollouts) moveForRollout(ctx context.Context, u registry.Unit) (m regis
 }
 
 // awaitsMove reports whether the rollout of a unit still needs a move.
-func awaitsMove(u registry.Unit, m registry.Move) bool {
-	return u.Name == m.Units[0] && u.RollingOut() && u.Rollout.State == registry.RolloutPending && u.Rollout.New.String() == m.Hash
+func awaitsMove(u record.Unit, m record.Move) bool {
+	return u.Name == m.Units[0] && u.RollingOut() && u.Rollout.State == record.RolloutPending && u.Rollout.New.String() == m.Hash
 }
 
 // failRollout fails the rollout of a move whose next phase is a failure. It comes before the write of that
 // phase, so that the rollout does not ask for another move.
-func (r *rollouts) failRollout(ctx context.Context, m, next registry.Move) error {
-	hasFailed := next.Phase == registry.MoveReturning || next.Phase == registry.MoveFailed
-	if m.Cause != registry.MoveRollout || !hasFailed || next.Phase == m.Phase {
+func (r *rollouts) failRollout(ctx context.Context, m, next record.Move) error {
+	hasFailed := next.Phase == record.MoveReturning || next.Phase == record.MoveFailed
+	if m.Cause != record.MoveRollout || !hasFailed || next.Phase == m.Phase {
 		return nil
 	}
 	u, _ := r.cache.Unit(m.Units[0])
 	if !awaitsMove(u, m) {
 		return nil
 	}
-	if u.Guest != nil && r.judgeGuest(u).Kind == registry.Unhealthy { // the page shows a rollout's message only after a login
+	if u.Guest != nil && r.judgeGuest(u).Kind == record.Unhealthy { // the page shows a rollout's message only after a login
 		next.Message += ": " + r.states(u)[m.To].Health
 	}
 	return r.failGroup(ctx, u, r.groups()[groupOf(u)], m.To, next.Message)

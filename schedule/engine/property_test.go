@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -40,7 +41,7 @@ func TestClusterIsValidAfterRandomEvents(t *testing.T) {
 			maps.DeleteFunc(c.Placed, func(name, id string) bool {
 				u, _ := cache.Unit(name)
 				_, up := cache.Machine(id)
-				return !up && cache.KeepsUnits(id) && u.DesiredState != registry.Inactive
+				return !up && cache.KeepsUnits(id) && u.DesiredState != record.Inactive
 			})
 			if faults := schedule.Check(c); len(faults) > 0 {
 				rt.Fatalf("placements that may not be: %v\n%s", faults, w.takeLog())
@@ -85,11 +86,11 @@ func (w *world) event(t *testing.T, rt *rapid.T) {
 		})
 		f, err := unit.Parse([]byte("[X-Fleet]\n" + options.Draw(rt, "options") + "\n"))
 		must(t, err)
-		_ = w.reg.CreateUnit(w.ctx, name, f, registry.Launched) // fails if the unit exists
+		_ = w.reg.CreateUnit(w.ctx, name, f, record.Launched) // fails if the unit exists
 	case 8:
 		_ = w.reg.DestroyUnit(w.ctx, name) // fails if the unit does not exist
 	case 9:
-		state := rapid.SampledFrom([]registry.State{registry.Inactive, registry.Launched})
+		state := rapid.SampledFrom([]record.State{record.Inactive, record.Launched})
 		_ = w.reg.SetDesiredState(w.ctx, name, state.Draw(rt, "target"))
 	case 10:
 		engine := rapid.SampledFrom([]string{"e1", "e2"}).Draw(rt, "engine")

@@ -15,7 +15,9 @@ import (
 	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -77,13 +79,13 @@ type rollouts struct {
 
 	// These fields are owned by the goroutine of run.
 	cache   *registry.Cache
-	layout  *registry.Layout // of this iteration
-	now     time.Time        // begin of this iteration
-	units   []registry.Unit  // of this iteration
-	files   map[fileOfUnit]registry.Unit
+	layout  *layout.Layout // of this iteration
+	now     time.Time      // begin of this iteration
+	units   []record.Unit  // of this iteration
+	files   map[fileOfUnit]record.Unit
 	updates map[unitOnMachine]*update
 	jobs    []runningJob           // of this iteration
-	moves   []registry.Move        // of this iteration
+	moves   []record.Move          // of this iteration
 	busy    map[string]int         // units with a move or a rollout under way, by groupOf
 	watches map[string]*phaseWatch // by Move.Key
 	sites   siteTrials
@@ -134,7 +136,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 	}
 	defer cache.Close()
 	defer r.sites.start(ctx)()
-	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
+	r.cache, r.files, r.updates = cache, map[fileOfUnit]record.Unit{}, map[unitOnMachine]*update{}
 	r.watches = map[string]*phaseWatch{}
 	for {
 		_ = wait.Sleep(ctx, min(time.Duration(1+len(r.units)/100)*rolloutDelay, maxRolloutDelay))
@@ -191,7 +193,7 @@ func (r *rollouts) survey() {
 	}
 }
 
-func groupOf(u registry.Unit) string {
+func groupOf(u record.Unit) string {
 	if u.Global() {
 		return "global " + u.Name
 	}
@@ -199,8 +201,8 @@ func groupOf(u registry.Unit) string {
 }
 
 // groups returns the units of all groups in which a unit is rolling out, by group.
-func (r *rollouts) groups() map[string][]registry.Unit {
-	groups := map[string][]registry.Unit{}
+func (r *rollouts) groups() map[string][]record.Unit {
+	groups := map[string][]record.Unit{}
 	units := r.units
 	for _, u := range units {
 		if u.RollingOut() {
@@ -217,25 +219,25 @@ func (r *rollouts) groups() map[string][]registry.Unit {
 
 // rollOutGroup advances the rollouts of a group by one step. Its writes to the registry trigger
 // the iteration that takes the next step.
-func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) error {
+func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error {
 	unavailable := shortfall{}
 	updating := false
-	var pending []registry.Unit
+	var pending []record.Unit
 	for _, u := range units {
 		if u.RollingOut() {
 			switch {
-			case u.Rollout.State == registry.RolloutFailed:
+			case u.Rollout.State == record.RolloutFailed:
 				unavailable[u.Name] = down
 				if err := r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.Old); err != nil {
 					return err
 				}
 				continue
-			case u.DesiredState != registry.Launched:
+			case u.DesiredState != record.Launched:
 				if err := r.complete(ctx, u); err != nil {
 					return err
 				}
 				continue
-			case u.Rollout.State == registry.RolloutUpdating:
+			case u.Rollout.State == record.RolloutUpdating:
 				unavailable[u.Name] = down
 				updating = true
 				if ended, err := r.update(ctx, u, units); ended || err != nil {
@@ -250,7 +252,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 			unavailable[u.Name] = down
 			continue
 		}
-		if u.DesiredState != registry.Launched {
+		if u.DesiredState != record.Launched {
 			continue
 		}
 		if v := r.verdict(u.Name); !trial.Works(v) && !r.isHomeless(u) {
@@ -258,26 +260,26 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 		}
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
-	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u registry.Unit) bool { return !r.isHomeless(u) || u.Held }) {
+	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u record.Unit) bool { return !r.isHomeless(u) || u.Held }) {
 		return r.completeHomeless(ctx, pending[0])
 	}
 	return r.begin(ctx, slices.DeleteFunc(pending, r.isHomeless), units, unavailable, updating)
 }
 
 // completeHomeless refuses only a file that would keep the unit from its data.
-func (r *rollouts) completeHomeless(ctx context.Context, u registry.Unit) error {
+func (r *rollouts) completeHomeless(ctx context.Context, u record.Unit) error {
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
 	if err != nil {
 		return err
 	}
-	if home := r.cache.LayoutOf([]registry.Unit{next}).Home(u.Name); home.Reason != "" && home.Machine == "" {
+	if home := r.cache.LayoutOf([]record.Unit{next}).Home(u.Name); home.Reason != "" && home.Machine == "" {
 		return r.fail(ctx, u, "", r.noMachine(home.Reason, next, home))
 	}
 	return r.complete(ctx, u)
 }
 
 // begin starts as many pending rollouts of a group as MaxUnavailable allows.
-func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, unavailable shortfall, updating bool) error {
+func (r *rollouts) begin(ctx context.Context, pending, group []record.Unit, unavailable shortfall, updating bool) error {
 	for _, u := range pending {
 		f, err := r.file(ctx, u.Name, u.Rollout.New)
 		if err != nil {
@@ -325,7 +327,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 				next.Message = describeGap(u, obstacle)
 			}
 			r.forget(u.Name)
-			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
+			next.State, next.Keeps = record.RolloutUpdating, r.keeps(u)
 			unavailable[u.Name] = down
 			updating = true
 		case !updating:
@@ -342,7 +344,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 }
 
 // describeGap tells what happens to the clients while the last instance of a unit is replaced in place.
-func describeGap(u registry.Unit, obstacle string) string {
+func describeGap(u record.Unit, obstacle string) string {
 	hasPort := slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host == "" })
 	if hasPort {
 		return "requests fail until it works again, because " + obstacle
@@ -352,7 +354,7 @@ func describeGap(u registry.Unit, obstacle string) string {
 
 // update gives a unit its new file, and then checks whether the unit works. It reports whether the
 // rollout has ended.
-func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry.Unit) (ended bool, err error) {
+func (r *rollouts) update(ctx context.Context, u record.Unit, group []record.Unit) (ended bool, err error) {
 	if u.Hash != u.Rollout.New {
 		r.log.Info("unit gets its new file", "unit", u.Name, "hash", u.Rollout.New.Short())
 		return false, r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.New)
@@ -368,13 +370,13 @@ func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry
 }
 
 // failGroup fails the rollout of a unit, and the pending ones of its group.
-func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []registry.Unit, machine, problem string) error {
+func (r *rollouts) failGroup(ctx context.Context, u record.Unit, group []record.Unit, machine, problem string) error {
 	for _, other := range group {
-		if other.Name == u.Name || !other.RollingOut() || other.Rollout.State != registry.RolloutPending {
+		if other.Name == u.Name || !other.RollingOut() || other.Rollout.State != record.RolloutPending {
 			continue
 		}
 		next := *other.Rollout
-		next.State, next.Message = registry.RolloutFailed, "not replaced, because "+u.Name+" has failed"
+		next.State, next.Message = record.RolloutFailed, "not replaced, because "+u.Name+" has failed"
 		if err := r.reg.SetRollout(ctx, next); err != nil {
 			return err
 		}
@@ -383,24 +385,24 @@ func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []regis
 }
 
 // complete switches the unit to its new file and marks the rollout as complete.
-func (r *rollouts) complete(ctx context.Context, u registry.Unit) error {
+func (r *rollouts) complete(ctx context.Context, u record.Unit) error {
 	if u.Hash != u.Rollout.New {
 		if err := r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.New); err != nil {
 			return err
 		}
 	}
 	next := *u.Rollout
-	next.State, next.Message, next.Machines = registry.RolloutComplete, "", nil
+	next.State, next.Message, next.Machines = record.RolloutComplete, "", nil
 	r.log.Info("rollout is complete", "unit", u.Name, "hash", next.New.Short())
 	return r.endRollout(ctx, next)
 }
 
 // fail writes that a unit has failed on a machine.
-func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem string) error {
+func (r *rollouts) fail(ctx context.Context, u record.Unit, machine, problem string) error {
 	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", r.cache.MachineName(machine), "reason", problem)
 	next := *u.Rollout
-	next.State, next.Message, next.Machine = registry.RolloutFailed, problem, machine
-	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending || u.Guest != nil {
+	next.State, next.Message, next.Machine = record.RolloutFailed, problem, machine
+	if next.Failed = r.now.UTC(); u.Rollout.State != record.RolloutPending || u.Guest != nil {
 		next.Journal = r.lastLines(ctx, machine, u.Name)
 	}
 	if err := r.failSuspects(ctx, u); err != nil {
@@ -428,7 +430,7 @@ func (r *rollouts) lastLines(ctx context.Context, machine, name string) []string
 }
 
 // rollOutGlobal does the next steps for a global unit.
-func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
+func (r *rollouts) rollOutGlobal(ctx context.Context, u record.Unit) error {
 	f, err := r.file(ctx, u.Name, u.Rollout.New)
 	if err != nil {
 		return err
@@ -437,11 +439,11 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 	next.Machines = maps.Clone(next.Machines)
 	target := next.New
 	switch {
-	case next.State == registry.RolloutFailed:
+	case next.State == record.RolloutFailed:
 		target = u.Hash
-	case u.DesiredState != registry.Launched:
+	case u.DesiredState != record.Launched:
 		return r.complete(ctx, u)
-	case next.State == registry.RolloutPending:
+	case next.State == record.RolloutPending:
 		for _, id := range slices.Sorted(maps.Keys(r.states(u))) {
 			if m, _ := r.cache.Machine(id); !r.admits(m, u, f) {
 				continue
@@ -454,7 +456,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		}
 		r.noteSites(u)
 		r.forget(u.Name)
-		next.State = registry.RolloutUpdating
+		next.State = record.RolloutUpdating
 	}
 	unavailable := shortfall{}
 	var remaining []string
@@ -466,7 +468,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		if err != nil {
 			return err
 		}
-		v := registry.Judge(current, cmp.Or(states[id], registry.UnitState{Machine: id}), "")
+		v := record.Judge(current, cmp.Or(states[id], record.UnitState{Machine: id}), "")
 		if !trial.Works(v) {
 			unavailable[id] = availabilityOf(v, states[id])
 		}
@@ -474,7 +476,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 			remaining = append(remaining, id)
 			continue
 		}
-		if next.State != registry.RolloutUpdating {
+		if next.State != record.RolloutUpdating {
 			continue
 		}
 		done, problem := r.observe(u, f, v)
@@ -485,14 +487,14 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 			unavailable[id] = down
 		}
 	}
-	if next.State == registry.RolloutUpdating && len(remaining)+len(unavailable) == 0 {
+	if next.State == record.RolloutUpdating && len(remaining)+len(unavailable) == 0 {
 		return r.complete(ctx, u)
 	}
-	if next.State == registry.RolloutUpdating {
+	if next.State == record.RolloutUpdating {
 		next.Message = ""
 	}
 	for _, id := range remaining {
-		if forJob := r.jobInTheWay(u, id); forJob != "" && next.State == registry.RolloutUpdating {
+		if forJob := r.jobInTheWay(u, id); forJob != "" && next.State == record.RolloutUpdating {
 			next.Message = forJob
 			continue
 		}
@@ -504,7 +506,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		r.log.Info("global unit gets another file", "unit", u.Name, "machine", r.cache.MachineName(id), "hash", target.Short())
 	}
 	maps.DeleteFunc(next.Machines, func(id string, h unit.Hash) bool {
-		return h == u.Hash || next.State == registry.RolloutFailed && !slices.Contains(machines, id)
+		return h == u.Hash || next.State == record.RolloutFailed && !slices.Contains(machines, id)
 	})
 	if maps.Equal(next.Machines, u.Rollout.Machines) && next.State == u.Rollout.State && next.Message == u.Rollout.Message {
 		return nil
@@ -514,7 +516,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 
 // machinesOf returns the IDs of the machines that run a global unit, or should run it with a new
 // file.
-func (r *rollouts) machinesOf(u registry.Unit, f registry.Unit, states map[string]registry.UnitState) []string {
+func (r *rollouts) machinesOf(u record.Unit, f record.Unit, states map[string]record.UnitState) []string {
 	var ids []string
 	for _, m := range r.cache.Machines() {
 		if _, runs := states[m.ID]; runs || r.admits(m, u, f) {
@@ -524,7 +526,7 @@ func (r *rollouts) machinesOf(u registry.Unit, f registry.Unit, states map[strin
 	return ids
 }
 
-func (r *rollouts) admits(m registry.Machine, u registry.Unit, f registry.Unit) bool {
+func (r *rollouts) admits(m record.Machine, u record.Unit, f record.Unit) bool {
 	var there []schedule.Unit
 	for _, other := range r.cache.Units() {
 		if other.Machine == m.ID {
@@ -537,8 +539,8 @@ func (r *rollouts) admits(m registry.Machine, u registry.Unit, f registry.Unit) 
 }
 
 // states returns the states of a unit by machine.
-func (r *rollouts) states(u registry.Unit) map[string]registry.UnitState {
-	states := map[string]registry.UnitState{}
+func (r *rollouts) states(u record.Unit) map[string]record.UnitState {
+	states := map[string]record.UnitState{}
 	for _, s := range r.cache.States(u.Name) {
 		states[s.Machine] = s
 	}
@@ -546,12 +548,12 @@ func (r *rollouts) states(u registry.Unit) map[string]registry.UnitState {
 }
 
 // file returns a launched unit with a file from the registry. It has no machine.
-func (r *rollouts) file(ctx context.Context, name string, h unit.Hash) (registry.Unit, error) {
+func (r *rollouts) file(ctx context.Context, name string, h unit.Hash) (record.Unit, error) {
 	key := fileOfUnit{name, h}
 	if u, ok := r.files[key]; ok {
 		return u, nil
 	}
-	u := registry.Unit{Name: name, DesiredState: registry.Launched}
+	u := record.Unit{Name: name, DesiredState: record.Launched}
 	f, err := r.reg.File(ctx, h)
 	if err == nil {
 		u, err = u.WithFile(f)

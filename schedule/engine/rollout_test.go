@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -32,9 +33,9 @@ func (w *world) runUnits(id string) error {
 		defer cache.Close()
 		running := map[string]unit.Hash{}
 		for ctx.Err() == nil {
-			desired := map[string]registry.Unit{}
+			desired := map[string]record.Unit{}
 			for _, u := range cache.Units() {
-				if u.DesiredState == registry.Launched && (u.Global() || u.Machine == id) {
+				if u.DesiredState == record.Launched && (u.Global() || u.Machine == id) {
 					desired[u.Name] = u
 				}
 			}
@@ -68,8 +69,8 @@ func (w *world) check(who string, err error) {
 	}
 }
 
-func stateOf(u registry.Unit, machine string) registry.UnitState {
-	s := registry.UnitState{Unit: u.Name, Machine: machine, State: unit.State{
+func stateOf(u record.Unit, machine string) record.UnitState {
+	s := record.UnitState{Unit: u.Name, Machine: machine, State: unit.State{
 		Name: u.Name, Hash: u.Hash, Load: "loaded", Active: "active", Sub: "running", Result: "success", Since: time.Now(),
 	}}
 	switch u.Options.HealthCheck {
@@ -77,13 +78,13 @@ func stateOf(u registry.Unit, machine string) registry.UnitState {
 	case "sick":
 		s.Health = "status 503 Service Unavailable"
 	case "busy":
-		s.Health, s.Run.Serving = "does not answer", registry.ServingUnchecked
+		s.Health, s.Run.Serving = "does not answer", record.ServingUnchecked
 	case "crash":
 		s.State.Active, s.State.Sub, s.State.Result = "failed", "failed", "exit-code"
 	case "typo":
 		s.State.Load, s.State.Active, s.State.Sub, s.State.Error = "error", "inactive", "dead", "unknown section"
 	default:
-		s.Health = registry.Healthy
+		s.Health = record.Healthy
 	}
 	return s
 }

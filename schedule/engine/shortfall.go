@@ -1,6 +1,6 @@
 package engine
 
-import "github.com/strakeproject/strake/schedule/registry"
+import "github.com/strakeproject/strake/schedule/record"
 
 // shortfall has the instances that count against MaxUnavailable. Its keys are the units of a group, or the
 // machines of a global unit.
@@ -16,8 +16,8 @@ const (
 )
 
 // availabilityOf tells how bad it is that an instance does not work.
-func availabilityOf(v registry.Verdict, s registry.UnitState) availability {
-	if v.Kind == registry.Unhealthy && s.Run.Serving == registry.ServingUnchecked {
+func availabilityOf(v record.Verdict, s record.UnitState) availability {
+	if v.Kind == record.Unhealthy && s.Run.Serving == record.ServingUnchecked {
 		return lastResort
 	}
 	return down

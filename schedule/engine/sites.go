@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -133,7 +133,7 @@ func (r *rollouts) forgetSites() {
 }
 
 // noteSites takes step 1 for a rollout that is about to begin.
-func (r *rollouts) noteSites(u registry.Unit) {
+func (r *rollouts) noteSites(u record.Unit) {
 	s := &r.sites
 	if s.visits == nil {
 		return
@@ -204,8 +204,8 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 }
 
 // observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.
-func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
-	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == registry.ServingWithdrawn }
+func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
+	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == record.ServingWithdrawn }
 	isOff := r.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
 	isTooEarly := !unitsPassed && slices.ContainsFunc(units, isDown)
 	if isOff || isTooEarly {
@@ -259,7 +259,7 @@ func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Uni
 
 // siteState is the result of the looks at a site.
 type siteState struct {
-	registry.Service
+	record.Service
 	before  *siteBaseline
 	failing []*trial.Check
 	fault   string // of the first failing check
@@ -274,7 +274,7 @@ func (s *siteState) add(c *trial.Check, fault string) {
 }
 
 // lookAtSites takes step 2.
-func (r *rollouts) lookAtSites(t *siteTrial, u registry.Unit, relatives []registry.Unit, units []trial.Unit) (all []*siteState) {
+func (r *rollouts) lookAtSites(t *siteTrial, u record.Unit, relatives []record.Unit, units []trial.Unit) (all []*siteState) {
 	rootSucceeds := map[unit.Frontend]bool{} // of the sites whose visits count
 	for _, service := range r.sitesOf(relatives) {
 		site := &siteState{Service: service, before: r.baselineOf(service.Frontend, u, relatives), isFresh: true}
@@ -303,17 +303,17 @@ func (r *rollouts) lookAtSites(t *siteTrial, u registry.Unit, relatives []regist
 }
 
 // failSuspects takes back the rollouts that have left a site to a unit whose rollout now fails.
-func (r *rollouts) failSuspects(ctx context.Context, failed registry.Unit) error {
+func (r *rollouts) failSuspects(ctx context.Context, failed record.Unit) error {
 	for site, b := range r.sites.before {
 		if !slices.Contains(b.relatives, failed.Name) {
 			continue
 		}
 		for len(b.suspects) > 0 {
 			u, _ := r.cache.Unit(b.suspects[0].unit)
-			isCurrent := u.Rollout != nil && u.Rollout.New == b.suspects[0].hash && u.Rollout.State != registry.RolloutFailed
+			isCurrent := u.Rollout != nil && u.Rollout.New == b.suspects[0].hash && u.Rollout.State != record.RolloutFailed
 			if isCurrent && u.Name != failed.Name {
 				next := *u.Rollout
-				next.State = registry.RolloutFailed
+				next.State = record.RolloutFailed
 				next.Failed = r.now.UTC()
 				next.Message = fmt.Sprintf("%s worked before, but not since this change, and the rollout of %s has failed", site, failed.Name)
 				r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "reason", next.Message)
@@ -328,7 +328,7 @@ func (r *rollouts) failSuspects(ctx context.Context, failed registry.Unit) error
 }
 
 // baselineOf returns nil for a site that did not exist before.
-func (r *rollouts) baselineOf(site unit.Frontend, u registry.Unit, relatives []registry.Unit) *siteBaseline {
+func (r *rollouts) baselineOf(site unit.Frontend, u record.Unit, relatives []record.Unit) *siteBaseline {
 	if r.sites.before[site] == nil && !r.sites.noted[u.Name] {
 		r.sites.before[site] = &siteBaseline{relatives: namesOf(relatives)}
 	}
@@ -348,12 +348,12 @@ const (
 	blameLater
 )
 
-func blameFor(site registry.Service, u registry.Unit, relatives []registry.Unit) blame {
+func blameFor(site record.Service, u record.Unit, relatives []record.Unit) blame {
 	result := blameUnit
 	for _, other := range relatives {
 		switch {
 		case site.Owner == ownerOf(u), !other.RollingOut(), ownerOf(other) == ownerOf(u):
-		case other.Rollout.State == registry.RolloutPending && !hasRolloutMove(other):
+		case other.Rollout.State == record.RolloutPending && !hasRolloutMove(other):
 			return blameLater
 		case ownerOf(other) == site.Owner && hasSite(u):
 			result = blameOwner
@@ -363,24 +363,24 @@ func blameFor(site registry.Service, u registry.Unit, relatives []registry.Unit)
 }
 
 // hasRolloutMove reports whether a unit is starting its new file on another machine.
-func hasRolloutMove(u registry.Unit) bool { return u.Move != nil && awaitsMove(u, *u.Move) }
+func hasRolloutMove(u record.Unit) bool { return u.Move != nil && awaitsMove(u, *u.Move) }
 
 // isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
-func (r *rollouts) isRestarting(u registry.Unit) bool {
-	isDown := func(v registry.Verdict) bool { return !trial.Works(v) }
+func (r *rollouts) isRestarting(u record.Unit) bool {
+	isDown := func(v record.Verdict) bool { return !trial.Works(v) }
 	return isBusy(u) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
 }
 
 // backendsOnTrial returns the backends of a site that have answered before. If units of the trial serve the
 // site, these are their copies, and otherwise all that get requests. The zero address stands for a missing one.
-func backendsOnTrial(site registry.Service, b *siteBaseline, units []trial.Unit) (all []netip.AddrPort) {
+func backendsOnTrial(site record.Service, b *siteBaseline, units []trial.Unit) (all []netip.AddrPort) {
 	isOwn := false
 	for _, u := range units {
 		if ownerOf(u.Unit) != site.Owner {
 			continue
 		}
 		isOwn = true
-		isItsCopy := func(other registry.Backend) bool { return other.Unit == u.Name && other.Machine == u.Verdict.Machine }
+		isItsCopy := func(other record.Backend) bool { return other.Unit == u.Name && other.Machine == u.Verdict.Machine }
 		if i := slices.IndexFunc(site.Backends, isItsCopy); i >= 0 && b.rootWorked(u.Name) { // the new file may lack the site
 			all = append(all, site.Backends[i].Addr)
 		}
@@ -465,11 +465,11 @@ func (r *rollouts) awaitLook(begin time.Time) {
 }
 
 // relatives returns a unit, and the others of its group and its application.
-func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
+func (r *rollouts) relatives(u record.Unit) (all []record.Unit) {
 	group := r.layout.Group(u.Name)
 	units := transition.WithApplications(r.units)
 	var application string
-	if i := slices.IndexFunc(units, func(other registry.Unit) bool { return other.Name == u.Name }); i >= 0 {
+	if i := slices.IndexFunc(units, func(other record.Unit) bool { return other.Name == u.Name }); i >= 0 {
 		application = units[i].Application
 	}
 	for _, other := range units {
@@ -482,26 +482,26 @@ func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
 }
 
 // sitesOf returns the sites that some units serve.
-func (r *rollouts) sitesOf(units []registry.Unit) []registry.Service {
-	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !hasSite(u) })
+func (r *rollouts) sitesOf(units []record.Unit) []record.Service {
+	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return !hasSite(u) })
 	if len(units) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(r.cache.Services(), func(s registry.Service) bool {
-		isTheirs := slices.ContainsFunc(units, func(u registry.Unit) bool { return ownerOf(u) == s.Owner })
+	return slices.DeleteFunc(r.cache.Services(), func(s record.Service) bool {
+		isTheirs := slices.ContainsFunc(units, func(u record.Unit) bool { return ownerOf(u) == s.Owner })
 		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == ""
 		return !isTheirs || !isProxied
 	})
 }
 
-func hasSite(u registry.Unit) bool {
+func hasSite(u record.Unit) bool {
 	return slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host != "" })
 }
 
 // ownerOf returns registry.Service.Owner for the services of a unit.
-func ownerOf(u registry.Unit) string { return unit.Name(u.Name).Prefix() }
+func ownerOf(u record.Unit) string { return unit.Name(u.Name).Prefix() }
 
-func namesOf(units []registry.Unit) (names []string) {
+func namesOf(units []record.Unit) (names []string) {
 	for _, u := range units {
 		names = append(names, u.Name)
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -16,7 +17,7 @@ func (l *leader) bindState(ctx context.Context) error {
 		l.hasLooseState = false
 		return nil
 	}
-	loose := slices.DeleteFunc(l.cache.Units(), func(u registry.Unit) bool { return u.Profile.State == nil })
+	loose := slices.DeleteFunc(l.cache.Units(), func(u record.Unit) bool { return u.Profile.State == nil })
 	if len(loose) > 0 {
 		level, err := l.reg.Level(ctx)
 		if err != nil || !l.reg.GuardsData(level) {

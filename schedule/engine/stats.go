@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Stats holds the counters of an engine since New.
@@ -149,7 +149,7 @@ func (w *Writes) add(err error) {
 	}
 }
 
-func clusterStats(p schedule.Plan, machines []registry.Machine, missing int) ClusterStats {
+func clusterStats(p schedule.Plan, machines []record.Machine, missing int) ClusterStats {
 	stats := ClusterStats{
 		Machines: map[schedule.MachineState]int{},
 		Missing:  missing,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -71,7 +72,7 @@ func TestStatsCountEvictionsByTheirCause(t *testing.T) {
 		must(t, w.machines["m2"].presence.Leave(w.ctx)) // no machine has room for large
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		must(t, w.reg.SetDesiredState(w.ctx, "first.service", registry.Inactive)) // small is scheduled again
+		must(t, w.reg.SetDesiredState(w.ctx, "first.service", record.Inactive)) // small is scheduled again
 		synctest.Wait()
 	})
 	preempted, want := s.Evictions[schedule.CodePreempted], map[schedule.Code]uint64{schedule.CodeMachineLost: 1, schedule.CodeInactive: 1}

@@ -21,6 +21,8 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -177,7 +179,7 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) (string, error) {
 			}
 		}
 	case "mark":
-		state, err := registry.ParseMachineState(arg(1))
+		state, err := record.ParseMachineState(arg(1))
 		if err != nil {
 			return "", err
 		}
@@ -210,7 +212,7 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		state := registry.State(cmp.Or(arg(1), string(registry.Launched)))
+		state := record.State(cmp.Or(arg(1), string(record.Launched)))
 		switch d.Cmd {
 		case "replace":
 			return "", w.reg.ReplaceUnit(w.ctx, name, f, state)
@@ -219,7 +221,7 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) (string, error) {
 		}
 		return "", w.reg.CreateUnit(w.ctx, name, f, state)
 	case "target":
-		return "", w.reg.SetDesiredState(w.ctx, name, registry.State(arg(1)))
+		return "", w.reg.SetDesiredState(w.ctx, name, record.State(arg(1)))
 	case "destroy":
 		return "", w.reg.DestroyUnit(w.ctx, name)
 	case "place":
@@ -276,7 +278,7 @@ func (w *world) stopEngine(id string) error {
 }
 
 func (w *world) join(id string, metadata []string) error {
-	m := registry.Machine{ID: id, Metadata: map[string]string{}}
+	m := record.Machine{ID: id, Metadata: map[string]string{}}
 	for _, kv := range metadata {
 		k, v, _ := strings.Cut(kv, "=")
 		if cpu, err := unit.ParseCPU(v); k == "cpu" && err == nil {
@@ -334,7 +336,7 @@ func (w *world) show() (string, error) {
 func (w *world) events() (string, error) {
 	events, err := w.reg.Events(w.ctx, time.Time{})
 	var b strings.Builder
-	slices.SortStableFunc(events, func(a, b registry.Event) int { // the fake clock gives many the same time
+	slices.SortStableFunc(events, func(a, b record.Event) int { // the fake clock gives many the same time
 		return cmp.Or(a.Time.Compare(b.Time), strings.Compare(a.Text, b.Text))
 	})
 	printed := w.printed
@@ -362,7 +364,7 @@ func (w *world) cluster() (schedule.Cluster, error) {
 		return schedule.Cluster{}, err
 	}
 	machines, err := w.reg.Machines(w.ctx)
-	return registry.ClusterOf(units, machines), err
+	return layout.ClusterOf(units, machines), err
 }
 
 func (w *world) startCommand() {

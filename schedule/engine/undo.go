@@ -5,14 +5,14 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // awaitUndo ends the phase "copying" of an undo, whose data is ready. It gives the units their files from before the
 // update, and waits until no machine has a later one: that would change the old data again. The files get no trial,
 // because they may not work on the present data.
-func (r *rollouts) awaitUndo(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+func (r *rollouts) awaitUndo(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	const retry = "; the units may have their old files, but the data is unchanged: repeat the command"
 	if !r.isUp(m.To) {
 		return fail(m, r.layout.MachineName(m.To)+" is out of reach"+retry), nil
@@ -40,21 +40,21 @@ func (r *rollouts) awaitUndo(ctx context.Context, m registry.Move, w *phaseWatch
 }
 
 // putBack makes the next write for a unit of an undo. It reports true if none was needed.
-func (r *rollouts) putBack(ctx context.Context, u registry.Unit, v registry.UnitVersion) (isReady bool, _ error) {
+func (r *rollouts) putBack(ctx context.Context, u record.Unit, v record.UnitVersion) (isReady bool, _ error) {
 	if v.Hash == "" {
-		if u.DesiredState == registry.Inactive {
+		if u.DesiredState == record.Inactive {
 			return true, nil
 		}
-		return false, r.reg.SetDesiredState(ctx, u.Name, registry.Inactive)
+		return false, r.reg.SetDesiredState(ctx, u.Name, record.Inactive)
 	}
 	old, err := unit.ParseHash(v.Hash)
 	if err != nil {
 		return false, err
 	}
-	hasRolledBack := u.Rollout != nil && u.Rollout.State == registry.RolloutComplete && u.Rollout.New == old
+	hasRolledBack := u.Rollout != nil && u.Rollout.State == record.RolloutComplete && u.Rollout.New == old
 	if u.Rollout != nil && !hasRolledBack {
 		next := *u.Rollout
-		next.State = registry.RolloutComplete
+		next.State = record.RolloutComplete
 		next.Old = u.Hash
 		next.New = old
 		next.Message = ""
@@ -70,7 +70,7 @@ func (r *rollouts) putBack(ctx context.Context, u registry.Unit, v registry.Unit
 }
 
 // runsOtherFile reports whether a machine that is up still has another file of a unit.
-func (r *rollouts) runsOtherFile(v registry.UnitVersion) bool {
+func (r *rollouts) runsOtherFile(v record.UnitVersion) bool {
 	for _, s := range r.cache.States(v.Unit) {
 		if r.isUp(s.Machine) && s.State.Hash.String() != v.Hash {
 			return true

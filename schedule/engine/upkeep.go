@@ -12,6 +12,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -87,7 +89,7 @@ func (k *upkeep) run(ctx context.Context) {
 	}
 }
 
-func filesOf(units []registry.Unit) map[unit.Hash]bool {
+func filesOf(units []record.Unit) map[unit.Hash]bool {
 	files := map[unit.Hash]bool{}
 	for _, u := range units {
 		if files[u.Hash] = true; u.Rollout != nil {
@@ -118,8 +120,8 @@ func (k *upkeep) collect(ctx context.Context) {
 
 // chooseStandbys asks the machine that would get a unit if its machine were lost. A machine that lacks
 // something is out of the next such plan, so the search goes on until one has it all.
-func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, units []registry.Unit) (err error) {
-	if !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Supplies != nil }) {
+func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, units []record.Unit) (err error) {
+	if !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Supplies != nil }) {
 		return nil
 	}
 	layout := cache.LayoutOf(units)
@@ -142,10 +144,10 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, unit
 	return err
 }
 
-func (k *upkeep) askForSupply(ctx context.Context, cache *registry.Cache, u registry.Unit, machine string) error {
+func (k *upkeep) askForSupply(ctx context.Context, cache *registry.Cache, u record.Unit, machine string) error {
 	m, _ := cache.Machine(machine)
 	if _, isAsked := u.Supplies[machine]; m.Supplies && !isAsked {
-		if err := k.Registry.SetSupply(ctx, u.Name, machine, registry.Supply{}); !errors.Is(err, registry.ErrUnitNotFound) {
+		if err := k.Registry.SetSupply(ctx, u.Name, machine, record.Supply{}); !errors.Is(err, registry.ErrUnitNotFound) {
 			return err
 		}
 	}
@@ -153,7 +155,7 @@ func (k *upkeep) askForSupply(ctx context.Context, cache *registry.Cache, u regi
 }
 
 // planLoss returns the next machines of the units if a machine were lost.
-func (k *upkeep) planLoss(layout *registry.Layout, lost string) map[string]string {
+func (k *upkeep) planLoss(layout *layout.Layout, lost string) map[string]string {
 	c := layout.Cluster()
 	c.Machines = slices.DeleteFunc(c.Machines, func(m schedule.Machine) bool { return m.ID == lost })
 	plan, _ := schedule.Compute(c, schedule.Options{Strategy: k.Schedule.Strategy}) // the registry has only valid entries
@@ -165,7 +167,7 @@ func (k *upkeep) planLoss(layout *registry.Layout, lost string) map[string]strin
 }
 
 // surplus returns the machines that need not keep the images of a unit.
-func surplus(cache *registry.Cache, layout *registry.Layout, u registry.Unit) (ids []string) {
+func surplus(cache *registry.Cache, layout *layout.Layout, u record.Unit) (ids []string) {
 	if u.Move != nil {
 		return nil
 	}
@@ -199,7 +201,7 @@ func (k *upkeep) update(ctx context.Context) {
 	}
 	latest := map[string]unit.Images{} // by file and names
 	for _, u := range cache.Units() {
-		isActive := u.DesiredState == registry.Launched || u.DesiredState == registry.Loaded && u.Profile.Job
+		isActive := u.DesiredState == record.Launched || u.DesiredState == record.Loaded && u.Profile.Job
 		if !isActive || u.RollingOut() || !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return use.AutoUpdate }) {
 			continue
 		}
@@ -214,7 +216,7 @@ func (k *upkeep) update(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil {
 			k.Logger.Warn("automatic update failed", "unit", u.Name, "err", err)
-			k.history.recorder.Add(registry.Event{Kind: registry.EventRollout, Unit: u.Name, Problem: true, Text: "the automatic update of " + u.Name + " has failed: " + err.Error()})
+			k.history.recorder.Add(record.Event{Kind: record.EventRollout, Unit: u.Name, Problem: true, Text: "the automatic update of " + u.Name + " has failed: " + err.Error()})
 		}
 	}
 }
@@ -223,7 +225,7 @@ func (k *upkeep) update(ctx context.Context) {
 const pullLevel = 5
 
 // rollOutImages does not try an image again that has failed, or that a user has taken back.
-func (k *upkeep) rollOutImages(ctx context.Context, before registry.Unit, latest unit.Images) error {
+func (k *upkeep) rollOutImages(ctx context.Context, before record.Unit, latest unit.Images) error {
 	u, err := k.Registry.Unit(ctx, before.Name)
 	if err != nil || u.Hash != before.Hash || u.DesiredState != before.DesiredState || u.RollingOut() {
 		return err
@@ -242,7 +244,7 @@ func (k *upkeep) rollOutImages(ctx context.Context, before registry.Unit, latest
 	switch r := u.Rollout; {
 	case present.Has(next) || r != nil && (r.New == f.Hash() || r.Old == f.Hash()):
 		return nil
-	case u.DesiredState == registry.Launched:
+	case u.DesiredState == record.Launched:
 		return k.Registry.RollOut(ctx, u.Name, f)
 	}
 	return k.Registry.ReplaceUnit(ctx, u.Name, f, u.DesiredState)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,9 +16,9 @@ import (
 
 // admitVolumes is admit for a move with volumes. Only one runs at a time, so no two share a volume, or
 // count on the same free space. The move of a group waits only for those of the same group.
-func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
-	if slices.ContainsFunc(r.moves, func(o registry.Move) bool {
-		return changesData(o, m.Group.ID) && o.Phase != registry.MoveRequested
+func (r *rollouts) admitVolumes(m record.Move) record.Move {
+	if slices.ContainsFunc(r.moves, func(o record.Move) bool {
+		return changesData(o, m.Group.ID) && o.Phase != record.MoveRequested
 	}) {
 		return m
 	}
@@ -34,30 +34,30 @@ func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 	}
 	to, ports := r.relocate(placed, r.layout, func(id string) bool { return id == m.To })
 	if m.Ports = ports; to != "" || placed.Units == nil || m.From == m.To {
-		return enter(m, registry.MovePending, "")
+		return enter(m, record.MovePending, "")
 	}
-	end := registry.MoveCancelled
-	if m.Cause == registry.MoveDrain { // see admit
-		end = registry.MoveFailed
+	end := record.MoveCancelled
+	if m.Cause == record.MoveDrain { // see admit
+		end = record.MoveFailed
 	}
 	return enter(m, end, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
 }
 
 // changesData reports whether an unfinished move changes the data of a group, or data outside the pool if the ID is empty.
-func changesData(m registry.Move, group string) bool {
+func changesData(m record.Move, group string) bool {
 	hasData := m.Volumes != nil && procedure.KindOf(m) != procedure.Extract
 	return hasData && m.Group.ID == group && !m.Finished()
 }
 
 // whyKeepVolumes returns why the data of a move must stay where it is, or "".
-func (r *rollouts) whyKeepVolumes(m registry.Move) string {
+func (r *rollouts) whyKeepVolumes(m record.Move) string {
 	if kind := procedure.KindOf(m); kind == procedure.Extract || kind == procedure.WayBack {
 		return ""
 	}
 	g := r.layout.VolumeGroups().Of(m.Volumes[0].Name, m.From)
 	now, err := r.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
 	if g.ID == "" {
-		g = registry.VolumeGroup{Machine: m.From, Volumes: m.Volumes[:1]}
+		g = record.VolumeGroup{Machine: m.From, Volumes: m.Volumes[:1]}
 	}
 	if m.IsRecovery() {
 		now, err = r.layout.PlanGroupMove(g, m.Cause, m.To)
@@ -89,7 +89,7 @@ func (r *rollouts) whyKeepVolumes(m registry.Move) string {
 }
 
 // awaitCopy ends the phase "copying".
-func (r *rollouts) awaitCopy(m registry.Move, w *phaseWatch) registry.Move {
+func (r *rollouts) awaitCopy(m record.Move, w *phaseWatch) record.Move {
 	switch reason := r.whyCancel(m); {
 	case reason != "" || m.Message != "":
 		return fail(m, reason)
@@ -103,7 +103,7 @@ func (r *rollouts) awaitCopy(m registry.Move, w *phaseWatch) registry.Move {
 
 // startOnCopy is confirm for a starting move with volumes. The records change before the placements, and
 // before the move can end.
-func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+func (r *rollouts) startOnCopy(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	if !w.switched {
 		if err := r.reg.SwitchVolumes(ctx, m); err != nil {
 			return m, err
@@ -114,7 +114,7 @@ func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWat
 	kind := procedure.KindOf(m)
 	m, err := r.confirm(ctx, m, w)
 	switch {
-	case m.Phase != registry.MoveFailed || kind == procedure.WayBack:
+	case m.Phase != record.MoveFailed || kind == procedure.WayBack:
 	case m.IsRecovery():
 		m.Message = "the data from " + m.Group.Time.Format(time.DateTime) + " UTC is back, but " + m.Message
 	case kind == procedure.CopyPool && r.isUp(m.From) && r.isUp(m.To):
@@ -126,21 +126,21 @@ func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWat
 }
 
 // beginWayBack turns a failed move round.
-func beginWayBack(m registry.Move) registry.Move {
-	m.Group = registry.GroupMove{ID: m.Group.ID, Epoch: epoch.Name(), Back: m.Message}
+func beginWayBack(m record.Move) record.Move {
+	m.Group = record.GroupMove{ID: m.Group.ID, Epoch: epoch.Name(), Back: m.Message}
 	m.From, m.To = m.To, m.From
-	m.Phase = registry.MoveStopping
+	m.Phase = record.MoveStopping
 	m.Message = ""
 	m.Ports = nil
 	return m
 }
 
 // endWayBack returns a move that has gone back as a failed one, in its first direction.
-func endWayBack(m registry.Move) registry.Move {
+func endWayBack(m record.Move) record.Move {
 	result := "; the data is back, with all writes"
 	if m.Message != "" {
 		result = "; on the way back: " + m.Message
 	}
-	m.From, m.To, m.Phase, m.Message, m.Group.Back = m.To, m.From, registry.MoveFailed, m.Group.Back+result, ""
+	m.From, m.To, m.Phase, m.Message, m.Group.Back = m.To, m.From, record.MoveFailed, m.Group.Back+result, ""
 	return m
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/builds"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -61,12 +61,12 @@ func (f builder) choose(ctx context.Context, arch string) (id string, _ error) {
 	if err != nil {
 		return "", err
 	}
-	machines = slices.DeleteFunc(machines, func(m registry.Machine) bool { return m.Facts["arch"] != arch })
+	machines = slices.DeleteFunc(machines, func(m record.Machine) bool { return m.Facts["arch"] != arch })
 	if len(machines) == 0 {
 		return "", fmt.Errorf("no machine has Podman and the architecture %s", arch)
 	}
-	rank := func(m registry.Machine) (penalty int) {
-		if m.Conditions[registry.CannotContain] != "" || m.Conditions[registry.CannotWrite] != "" {
+	rank := func(m record.Machine) (penalty int) {
+		if m.Conditions[record.CannotContain] != "" || m.Conditions[record.CannotWrite] != "" {
 			penalty += 4
 		}
 		if m.State != schedule.Open {
@@ -77,7 +77,7 @@ func (f builder) choose(ctx context.Context, arch string) (id string, _ error) {
 		}
 		return penalty
 	}
-	best := slices.MinFunc(machines, func(a, b registry.Machine) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.ID, b.ID)) })
+	best := slices.MinFunc(machines, func(a, b record.Machine) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.ID, b.ID)) })
 	return best.ID, nil
 }
 
@@ -120,7 +120,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 	for _, name := range buildcontext.Bases(string(b.Dockerfile)) {
 		prefix := "--build-context=" + name + "="
 		isOtherBuild := slices.ContainsFunc(flags, func(flag string) bool { return strings.HasPrefix(flag, prefix) })
-		i := slices.IndexFunc(loaded, func(l registry.LoadedImage) bool { return l.Matches(name) })
+		i := slices.IndexFunc(loaded, func(l record.LoadedImage) bool { return l.Matches(name) })
 		if isOtherBuild || i < 0 {
 			continue
 		}

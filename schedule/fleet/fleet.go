@@ -52,6 +52,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/session"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -67,7 +68,7 @@ type Config struct {
 	Registry *registry.Registry
 	// Machine describes this machine. To change a part of the default, start from [hostinfo.Read].
 	// Other machines read the journals of this one at Machine.Endpoint.
-	Machine registry.Machine
+	Machine record.Machine
 	// Runner runs the units. The caller closes it. Default: systemd, and Podman for Quadlet files.
 	Runner unit.Runner
 	// Systemd configures the default Runner.
@@ -107,7 +108,7 @@ type Config struct {
 	Pool *PoolConfig
 	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.
 	Facts       func(context.Context) map[string]string
-	Conditions  func(context.Context) registry.Conditions
+	Conditions  func(context.Context) record.Conditions
 	Connections func(ctx context.Context, port uint16) (int, error)
 	// PrivateConnections and AwaitLastInstance are those of [agent.Config].
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
@@ -333,17 +334,17 @@ func (f *Fleet) Err() (err error) {
 }
 
 // Conditions is [agent.Agent.Conditions].
-func (f *Fleet) Conditions(ctx context.Context) registry.Conditions { return f.agent.Conditions(ctx) }
+func (f *Fleet) Conditions(ctx context.Context) record.Conditions { return f.agent.Conditions(ctx) }
 
-func (f *Fleet) hostConditions(ctx context.Context) registry.Conditions {
-	all := registry.Conditions{}
+func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
+	all := record.Conditions{}
 	if containers, ok := f.cfg.Runner.(*quadlet.Runner); ok {
 		if err := containers.PodmanErr(ctx); err != nil {
-			all[registry.CannotContain] = err.Error()
+			all[record.CannotContain] = err.Error()
 		}
 	}
 	if f.poolIsDeleted.Load() {
-		all[registry.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"
+		all[record.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"
 	}
 	if f.cfg.Conditions != nil {
 		maps.Copy(all, f.cfg.Conditions(ctx))
@@ -393,10 +394,10 @@ func (f *Fleet) SetTimers(ttl, interval time.Duration) {
 }
 
 // WaitingAlone is [agent.Agent.WaitingAlone].
-func (f *Fleet) WaitingAlone() []registry.Notice { return f.agent.WaitingAlone() }
+func (f *Fleet) WaitingAlone() []record.Notice { return f.agent.WaitingAlone() }
 
 // ActiveUnits is [agent.Agent.ActiveUnits].
-func (f *Fleet) ActiveUnits(ctx context.Context) ([]registry.Unit, error) {
+func (f *Fleet) ActiveUnits(ctx context.Context) ([]record.Unit, error) {
 	return f.agent.ActiveUnits(ctx)
 }
 

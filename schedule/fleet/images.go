@@ -18,7 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -59,15 +59,15 @@ func (f *Fleet) Images() http.Handler {
 }
 
 // imageMachines returns the machines with Podman that this one can reach, and this one if it has Podman.
-func (f *Fleet) imageMachines(ctx context.Context) ([]registry.Machine, error) {
+func (f *Fleet) imageMachines(ctx context.Context) ([]record.Machine, error) {
 	machines, err := f.cfg.Registry.Machines(ctx)
-	return slices.DeleteFunc(machines, func(m registry.Machine) bool {
+	return slices.DeleteFunc(machines, func(m record.Machine) bool {
 		isReachable := m.Endpoint != "" || f.isSelf(m)
 		return !m.Supplies || m.Facts["podman"] == "" || !isReachable
 	}), err
 }
 
-func (f *Fleet) isSelf(m registry.Machine) bool { return m.ID == f.cfg.Machine.ID }
+func (f *Fleet) isSelf(m record.Machine) bool { return m.ID == f.cfg.Machine.ID }
 
 func (f *Fleet) peerURLs(ctx context.Context) (urls []string, _ error) {
 	machines, err := f.imageMachines(ctx)
@@ -78,11 +78,11 @@ func (f *Fleet) peerURLs(ctx context.Context) (urls []string, _ error) {
 }
 
 // rankKeepers puts the keepers of an image first. All versions have the same keepers, and so share their layers.
-func rankKeepers(machines []registry.Machine, image unit.Image) []registry.Machine {
-	rank := func(m registry.Machine) string {
+func rankKeepers(machines []record.Machine, image unit.Image) []record.Machine {
+	rank := func(m record.Machine) string {
 		return fmt.Sprintf("%t %x", len(m.Conditions) > 0, sha256.Sum256([]byte(m.ID+path.Base(image.Repository))))
 	}
-	return slices.SortedFunc(slices.Values(machines), func(a, b registry.Machine) int { return strings.Compare(rank(a), rank(b)) })
+	return slices.SortedFunc(slices.Values(machines), func(a, b record.Machine) int { return strings.Compare(rank(a), rank(b)) })
 }
 
 // keepImages runs until ctx ends.
@@ -148,7 +148,7 @@ func (f *Fleet) handOver(ctx context.Context, image unit.Image, progress io.Writ
 	return "", err
 }
 
-func (f *Fleet) sendImage(ctx context.Context, m registry.Machine, image unit.Image) error {
+func (f *Fleet) sendImage(ctx context.Context, m record.Machine, image unit.Image) error {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
 	for _, id := range image.IDs {
@@ -199,8 +199,8 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 		} else if second != "" {
 			result.Machines = append(result.Machines, second)
 		}
-		result.LoadedImage = registry.LoadedImage{Name: name, Image: images[name], Time: time.Now().UTC()}
-		if i := slices.IndexFunc(earlier, func(l registry.LoadedImage) bool { return l.Matches(name) }); i >= 0 && o.Add {
+		result.LoadedImage = record.LoadedImage{Name: name, Image: images[name], Time: time.Now().UTC()}
+		if i := slices.IndexFunc(earlier, func(l record.LoadedImage) bool { return l.Matches(name) }); i >= 0 && o.Add {
 			result.Image.IDs = earlier[i].Image.IDs
 			maps.Copy(result.Image.IDs, images[name].IDs)
 		}
@@ -215,7 +215,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	return results, nil
 }
 
-func (f imageLoader) passOn(ctx context.Context, others []registry.Machine, archive io.Reader, o api.LoadImageOptions) ([]api.LoadResult, error) {
+func (f imageLoader) passOn(ctx context.Context, others []record.Machine, archive io.Reader, o api.LoadImageOptions) ([]api.LoadResult, error) {
 	if len(others) == 0 {
 		return nil, errNoPodman
 	}
@@ -229,7 +229,7 @@ func (f imageLoader) passOn(ctx context.Context, others []registry.Machine, arch
 
 var errNoPodman = errors.New("no machine that this one can reach has Podman")
 
-func lackingArchitectures(machines []registry.Machine, image unit.Image) (lacking []string) {
+func lackingArchitectures(machines []record.Machine, image unit.Image) (lacking []string) {
 	for _, m := range machines {
 		if architecture := m.Facts["arch"]; architecture != "" && image.IDs[architecture] == "" {
 			lacking = append(lacking, architecture)

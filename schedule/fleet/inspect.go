@@ -13,6 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -70,14 +72,14 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 		return targets, err
 	}
 	o.Login, err = f.cfg.Registry.Login(ctx)
-	if _, isInvalid := errors.AsType[*registry.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
+	if _, isInvalid := errors.AsType[*record.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
 		return nil, err
 	}
 	targets, fetched, err := runner.ImageVolumes(ctx, u, o, true)
 	if err != nil {
 		return nil, err
 	}
-	next, err := registry.Unit{Name: u.Name, DesiredState: registry.Launched}.WithFile(completed.WithVolumes(u.File, targets))
+	next, err := record.Unit{Name: u.Name, DesiredState: record.Launched}.WithFile(completed.WithVolumes(u.File, targets))
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +92,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 }
 
 // inspector chooses a machine with Podman. It returns the runner if that is this machine, and else a client to close.
-func (f puller) inspector(ctx context.Context, machine string) (registry.Machine, *api.Client, *quadlet.Runner, error) {
+func (f puller) inspector(ctx context.Context, machine string) (record.Machine, *api.Client, *quadlet.Runner, error) {
 	chosen, err := f.choose(ctx, machine)
 	if errors.Is(err, errNoPodman) {
 		err = fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
@@ -131,7 +133,7 @@ func (f puller) nextImages(ctx context.Context, u unit.Unit, mayRefresh bool) (u
 }
 
 // adopt saves the anonymous volumes of a unit. Their records keep its next version on this machine.
-func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next registry.Unit, self registry.Machine) error {
+func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next record.Unit, self record.Machine) error {
 	names, err := runner.AdoptVolumes(ctx, unit.Unit{Name: next.Name, File: next.File})
 	if err != nil || len(names) == 0 {
 		return err
@@ -141,10 +143,10 @@ func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next registry
 		return err
 	}
 	next.Profile.Volumes = slices.DeleteFunc(slices.Clone(next.Profile.Volumes), func(v unit.Volume) bool {
-		isRecorded := slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name })
+		isRecorded := slices.ContainsFunc(records, func(r record.Volume) bool { return r.Name == v.Name })
 		return isRecorded || !slices.Contains(names, v.Name)
 	})
-	layout := registry.NewLayout([]registry.Unit{next}, []registry.Machine{self}, records)
+	layout := layout.New([]record.Unit{next}, []record.Machine{self}, records)
 	return f.cfg.Registry.RecordVolumes(ctx, layout, next.Name, self.ID)
 }
 

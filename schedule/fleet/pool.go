@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -66,12 +66,12 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		}
 		var missing pool.MissingError
 		if errors.As(f.pool.Check(), &missing) {
-			facts[registry.PoolLacksFact] = string(missing)
+			facts[record.PoolLacksFact] = string(missing)
 		} else {
-			facts[registry.PoolFact] = "yes"
+			facts[record.PoolFact] = "yes"
 		}
 		if restic.Check() == nil {
-			facts[registry.ResticFact] = "yes"
+			facts[record.ResticFact] = "yes"
 		}
 		return facts
 	}
@@ -137,7 +137,7 @@ func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
 // backupLister implements api.BackupSource.
 type backupLister struct{ *Fleet }
 
-func (f backupLister) Backups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error) {
+func (f backupLister) Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error) {
 	if f.keeper == nil {
 		return nil, errors.New("this machine has no pool, and so does not read the repository")
 	}

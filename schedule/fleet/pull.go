@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -42,16 +42,16 @@ func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (un
 }
 
 // choose returns the wished machine if this one can reach it, or else this machine, or any with Podman.
-func (f puller) choose(ctx context.Context, wished string) (registry.Machine, error) {
+func (f puller) choose(ctx context.Context, wished string) (record.Machine, error) {
 	machines, err := f.imageMachines(ctx)
 	if err != nil {
-		return registry.Machine{}, err
+		return record.Machine{}, err
 	}
 	if len(machines) == 0 {
-		return registry.Machine{}, errNoPodman
+		return record.Machine{}, errNoPodman
 	}
 	for _, id := range []string{wished, f.cfg.Machine.ID} {
-		if i := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.ID == id }); i >= 0 {
+		if i := slices.IndexFunc(machines, func(m record.Machine) bool { return m.ID == id }); i >= 0 {
 			return machines[i], nil
 		}
 	}

@@ -16,7 +16,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,7 +25,7 @@ import (
 // or its Alias.
 type Guard struct {
 	// Overview reads the cluster. The Registry and the Client of the API have such a method. Required.
-	Overview func(context.Context) (registry.Overview, error)
+	Overview func(context.Context) (status.Overview, error)
 	// Members returns the address of each member of the store. Default: no machine is a member.
 	Members func(context.Context) ([]netip.Addr, error)
 	// Parts returns further things that must work again, each with the reason why it fails, or "".
@@ -39,7 +40,7 @@ type Guard struct {
 // baseline is stored as JSON. Another version may read it after the reboot.
 type baseline struct {
 	Parts []string
-	Units registry.Baseline
+	Units status.Baseline
 }
 
 // steadyTime is how long all must work without a break. A unit that crashes soon after its start works at first.
@@ -57,7 +58,7 @@ func (g *Guard) Admit(ctx context.Context, holder string, others []string) error
 	if self.ID == "" {
 		return nil // it runs no unit
 	}
-	staying := slices.DeleteFunc(slices.Clone(o.Machines), func(m registry.Machine) bool { return m.ID == self.ID || g.isAmong(m, others...) })
+	staying := slices.DeleteFunc(slices.Clone(o.Machines), func(m record.Machine) bool { return m.ID == self.ID || g.isAmong(m, others...) })
 	if err := cmp.Or(checkInstances(o, self.ID, staying), checkCopies(o)); err != nil || len(others) == 0 || g.Members == nil {
 		return err
 	}
@@ -66,37 +67,37 @@ func (g *Guard) Admit(ctx context.Context, holder string, others []string) error
 		return err
 	}
 	for _, addr := range members {
-		if addr != self.PublicIP && !slices.ContainsFunc(staying, func(m registry.Machine) bool { return m.PublicIP == addr }) {
+		if addr != self.PublicIP && !slices.ContainsFunc(staying, func(m record.Machine) bool { return m.PublicIP == addr }) {
 			return fmt.Errorf("the member at %s may be rebooting, so the store could lose its quorum", addr)
 		}
 	}
 	return nil
 }
 
-func checkCopies(o registry.Overview) error {
+func checkCopies(o status.Overview) error {
 	if o.Layout == nil {
 		return nil
 	}
 	for _, g := range o.Layout.VolumeGroups() {
-		if late := slices.DeleteFunc(slices.Clone(g.Holders), registry.Holder.IsCurrent); len(late) > 0 && len(g.Holders)-len(late) < g.Copies-1 {
+		if late := slices.DeleteFunc(slices.Clone(g.Holders), record.Holder.IsCurrent); len(late) > 0 && len(g.Holders)-len(late) < g.Copies-1 {
 			return fmt.Errorf("the copy of volume %s on %s is not current", g.Volumes[0].Name, o.MachineName(late[0].Machine))
 		}
 	}
 	return nil
 }
 
-func checkInstances(o registry.Overview, self string, staying []registry.Machine) error {
+func checkInstances(o status.Overview, self string, staying []record.Machine) error {
 	groups := map[string]struct{ here, elsewhere, missing bool }{}
 	for _, u := range o.Units {
 		name := cmp.Or(unit.Name(u.Name).Template(), u.Name)
 		group := groups[name]
 		for _, v := range u.Verdicts {
 			switch {
-			case v.Kind != registry.Working:
+			case v.Kind != record.Working:
 				group.missing = group.missing || !v.OK
 			case v.Machine == self:
 				group.here = true
-			case slices.ContainsFunc(staying, func(m registry.Machine) bool { return m.ID == v.Machine }):
+			case slices.ContainsFunc(staying, func(m record.Machine) bool { return m.ID == v.Machine }):
 				group.elsewhere = true
 			default:
 				group.missing = true
@@ -178,16 +179,16 @@ func (g *Guard) compare(ctx context.Context, holder string, b baseline) error {
 func (*Guard) IsHarm(err error) bool { return errors.Is(err, api.ErrMoveFailed) }
 
 // machine returns the zero Machine if holder is not registered.
-func (g *Guard) machine(o registry.Overview, holder string) registry.Machine {
+func (g *Guard) machine(o status.Overview, holder string) record.Machine {
 	for _, m := range o.Machines {
 		if g.isAmong(m, holder) {
 			return m
 		}
 	}
-	return registry.Machine{}
+	return record.Machine{}
 }
 
-func (g *Guard) isAmong(m registry.Machine, holders ...string) bool {
+func (g *Guard) isAmong(m record.Machine, holders ...string) bool {
 	return slices.Contains(holders, m.ID) || g.Alias != nil && slices.Contains(holders, g.Alias(m.ID))
 }
 

@@ -3,7 +3,7 @@ package maintenance
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // FindHolder returns the holder of a reboot slot that a user means: the text itself, unless it is only the
@@ -11,11 +11,11 @@ import (
 //
 // The start of an ID does not count. A holder may be any text, so a repeated unlock of the holder "a"
 // would release the slot of a machine.
-func FindHolder(names registry.Names, holders []string, text string) (string, error) {
-	named := registry.Names{}
+func FindHolder(names record.Names, holders []string, text string) (string, error) {
+	named := record.Names{}
 	for _, holder := range holders {
 		if text != "" && names[holder].Name == text {
-			named[holder] = registry.NamedMachine{Name: text}
+			named[holder] = record.NamedMachine{Name: text}
 		}
 	}
 	if len(named) == 0 || slices.Contains(holders, text) {

@@ -16,8 +16,9 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // AlertConfig names the receiver of a message when a problem begins and when it ends, and when a warning begins.
@@ -140,19 +141,19 @@ func (n *Node) newAlerter() *alert.Watcher {
 }
 
 // alertWarnings warns if a cluster has something to lose, and its problems would reach no person.
-func (s Status) alertWarnings() []registry.Notice {
+func (s Status) alertWarnings() []record.Notice {
 	hasReceiver := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Alerts != nil })
 	if s.alerts != nil {
 		hasReceiver = s.alerts.HasReceiver()
 	}
 	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" })
-	hasData := slices.ContainsFunc(s.volumes, func(v registry.Volume) bool { return !v.Forgotten })
+	hasData := slices.ContainsFunc(s.volumes, func(v record.Volume) bool { return !v.Forgotten })
 	canSet := s.Level.Current >= level.SafeDefaults && !s.isDrill()
 	needsReceiver := hasSite || hasData
 	if hasReceiver || !canSet || !needsReceiver {
 		return nil
 	}
-	return []registry.Notice{{
+	return []record.Notice{{
 		Code:   code.AlertsOff,
 		Text:   "alerts have no receiver, so you get no message when something breaks",
 		Advice: "Run: strake alerts --url WEBHOOK, or see strake alerts --help",
@@ -189,7 +190,7 @@ func (s Status) alertView() alert.View {
 func (s Status) hides(fault code.ID) bool {
 	takesItsPlace := func(p Problem) bool { return p.id().Hides(fault) }
 	isItsSilentMachine := func(m MachineStatus) bool { return m.Name == fault.Machine && m.Err != nil }
-	isItsUnprovenUnit := func(u registry.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
+	isItsUnprovenUnit := func(u status.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
 	switch {
 	case s.rootCause() != nil:
 		return true
@@ -207,7 +208,7 @@ func (s Status) hides(fault code.ID) bool {
 func (s Status) isFilling(volume string) bool {
 	for _, g := range s.Fleet.Layout.VolumeGroups() {
 		isItsGroup := len(g.Volumes) > 0 && g.Volumes[0].Name == volume
-		if isItsGroup && slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Filling }) {
+		if isItsGroup && slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Filling }) {
 			return true
 		}
 	}

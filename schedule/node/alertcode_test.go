@@ -16,7 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -122,15 +122,15 @@ func TestASenderOf762f4f21FindsTheAlertsOfThisVersion(t *testing.T) {
 func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 	now := time.Now()
 	long := now.AddDate(0, -1, 0)
-	good := registry.Backup{Tested: now}
-	rows := func(b registry.Backup, holders ...registry.Holder) scene {
-		return scene{groups: []registry.VolumeGroup{group("rows", b, holders...)}}
+	good := record.Backup{Tested: now}
+	rows := func(b record.Backup, holders ...record.Holder) scene {
+		return scene{groups: []record.VolumeGroup{group("rows", b, holders...)}}
 	}
-	behind := registry.Holder{Machine: "m2", Behind: true}
+	behind := record.Holder{Machine: "m2", Behind: true}
 	lost := rows(good, behind)
 	lost.groups[0].Fault = "the pool is gone"
-	web := func(s unit.State, run registry.Run) scene {
-		return scene{states: []registry.UnitState{{Unit: "web.service", State: s, Run: run}}}
+	web := func(s unit.State, run record.Run) scene {
+		return scene{states: []record.UnitState{{Unit: "web.service", State: s, Run: run}}}
 	}
 	shop := func(c ingress.Certificate) scene {
 		return scene{change: func(s *Status) { s.Services = []ServiceStatus{site("shop", c)} }}
@@ -143,27 +143,27 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 	then := func(c scene, want ...string) step { return step{c, want} }
 	for name, steps := range map[string][]step{
 		"a bad backup grows old": {
-			then(rows(registry.Backup{TestError: "differs"}), "problem backup-test-failed"),
-			then(rows(registry.Backup{TestError: "differs", Lacks: long}), "problem backup-old"),
-			then(rows(registry.Backup{TestError: "differs"}), "resolved backup-old"),
+			then(rows(record.Backup{TestError: "differs"}), "problem backup-test-failed"),
+			then(rows(record.Backup{TestError: "differs", Lacks: long}), "problem backup-old"),
+			then(rows(record.Backup{TestError: "differs"}), "resolved backup-old"),
 			then(rows(good), "resolved backup-test-failed"),
 		},
 		"a second copy fails": {
-			then(rows(good, failingCopy("m2"), registry.Holder{Machine: "m3"}), "problem copies-missing"),
+			then(rows(good, failingCopy("m2"), record.Holder{Machine: "m3"}), "problem copies-missing"),
 			then(rows(good, failingCopy("m2"), failingCopy("m3"))),
-			then(rows(good, registry.Holder{Machine: "m2", Filling: true})),
-			then(rows(good, registry.Holder{Machine: "m2"}), "resolved copies-missing"),
+			then(rows(good, record.Holder{Machine: "m2", Filling: true})),
+			then(rows(good, record.Holder{Machine: "m2"}), "resolved copies-missing"),
 		},
 		"the source of a slow copy fails": {
 			then(rows(good, behind), "problem copy-behind"),
 			then(lost, "problem volume-unreachable"),
-			then(rows(good, registry.Holder{Machine: "m2", Filling: true}), "resolved volume-unreachable"),
-			then(rows(good, registry.Holder{Machine: "m2"}), "resolved copy-behind"),
+			then(rows(good, record.Holder{Machine: "m2", Filling: true}), "resolved volume-unreachable"),
+			then(rows(good, record.Holder{Machine: "m2"}), "resolved copy-behind"),
 		},
 		"a unit is down for changing reasons": {
-			then(web(unit.State{Active: "inactive"}, registry.Run{NoLease: "m2 has it"}), "problem unit-no-lease"),
-			then(web(unit.State{Active: "failed"}, registry.Run{})),
-			then(web(unit.State{Active: "active"}, registry.Run{}), "resolved unit-no-lease"),
+			then(web(unit.State{Active: "inactive"}, record.Run{NoLease: "m2 has it"}), "problem unit-no-lease"),
+			then(web(unit.State{Active: "failed"}, record.Run{})),
+			then(web(unit.State{Active: "active"}, record.Run{}), "resolved unit-no-lease"),
 		},
 		"a certificate expires": {
 			then(shop(ingress.Certificate{Expires: now.Add(time.Hour), Renews: long}), "problem certificate-ends"),

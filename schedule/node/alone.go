@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/dns"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The files in Config.Dir from which a machine works without a quorum.
@@ -95,6 +95,6 @@ func (n *Node) keepSubnet(ctx context.Context) error {
 
 func (n *Node) lastNames() *dns.Fallback {
 	self := n.id.Self()
-	machine := registry.Machine{ID: self.ID, PublicIP: self.Addr, Facts: n.addFacts(map[string]string{})}
+	machine := record.Machine{ID: self.ID, PublicIP: self.Addr, Facts: n.addFacts(map[string]string{})}
 	return &dns.Fallback{File: filepath.Join(n.cfg.Dir, namesFile), Machine: machine, Units: n.units.ActiveUnits, States: n.units.States}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -60,14 +61,14 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	if r.AppendOnly && c.id.Level() < epoch.PointLevel {
 		return fmt.Errorf("an append-only repository needs cluster level %d, and the cluster has %d: upgrade all machines first", epoch.PointLevel, c.id.Level())
 	}
-	record, err := c.registry.Repository(ctx)
+	rec, err := c.registry.Repository(ctx)
 	if err != nil {
 		return err
 	}
-	if !record.KeyFetched {
+	if !rec.KeyFetched {
 		return ErrKeyNotFetched
 	}
-	if r, err = c.keepSettings(ctx, r, record); err != nil {
+	if r, err = c.keepSettings(ctx, r, rec); err != nil {
 		return err
 	}
 	settings := r.open(c.id.Secret())
@@ -92,13 +93,13 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	} else if err != nil {
 		return err
 	}
-	err = c.useRepository(ctx, settings, registry.Repository{AppendOnly: r.AppendOnly})
+	err = c.useRepository(ctx, settings, record.Repository{AppendOnly: r.AppendOnly})
 	c.hasEnabledBackups.Store(err == nil)
 	return c.record(ctx, err, "turned on the backups to "+restic.Redact(settings.Address))
 }
 
 // keepSettings adds the present settings that r does not name, if r has the present address.
-func (c *Client) keepSettings(ctx context.Context, r Repository, record registry.Repository) (Repository, error) {
+func (c *Client) keepSettings(ctx context.Context, r Repository, record record.Repository) (Repository, error) {
 	if restic.Redact(r.open("").Address) != record.Address {
 		return r, nil
 	}
@@ -125,12 +126,12 @@ func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
 }
 
 // useRepository replaces the record with next, which has only the options.
-func (c *Client) useRepository(ctx context.Context, settings restic.Repository, next registry.Repository) error {
+func (c *Client) useRepository(ctx context.Context, settings restic.Repository, next record.Repository) error {
 	text, _ := json.Marshal(settings) // cannot fail
 	if err := c.registry.SetSecret(ctx, copies.SecretName, text); err != nil {
 		return err
 	}
-	return c.registry.UpdateRepository(ctx, func(r *registry.Repository) {
+	return c.registry.UpdateRepository(ctx, func(r *record.Repository) {
 		next.Address = restic.Redact(settings.Address)
 		next.Round = r.Round + 1
 		next.History = r.History
@@ -144,7 +145,7 @@ func (c *Client) DisableBackups(ctx context.Context) error {
 	return c.record(ctx, c.registry.UpdateRepository(ctx, pauseBackups), "turned off the backups")
 }
 
-func pauseBackups(r *registry.Repository) { r.Paused = r.Address != "" }
+func pauseBackups(r *record.Repository) { r.Paused = r.Address != "" }
 
 // BackupNow asks for a backup of the store and of each volume, and waits until the restore of each is
 // tested. The cluster goes on if ctx ends.
@@ -209,7 +210,7 @@ func (n *Node) tryRepository(ctx context.Context) error {
 	return nil
 }
 
-func (n *Node) repositoryWarnings() []registry.Notice {
+func (n *Node) repositoryWarnings() []record.Notice {
 	check := n.reach.Load()
 	if check == nil || check.err == nil {
 		return nil
@@ -217,7 +218,7 @@ func (n *Node) repositoryWarnings() []registry.Notice {
 	name := n.id.Self().Name
 	text := fmt.Sprintf("%s does not reach the repository, so it can make no backup and no restore: %v", name, check.err)
 	advice := "Give it restic, and the SSH key or the mount that the other machines have. It tries again within five minutes."
-	return []registry.Notice{machineWarning(code.BackupUnreachable, name, text, advice)}
+	return []record.Notice{machineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
 func (n *Node) poolConfig() *fleet.PoolConfig {

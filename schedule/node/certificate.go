@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // serverTLS serves Config.PageCertificate to the clients that ask for one of its names. Machines ask for none.
@@ -27,15 +27,15 @@ func (n *Node) serverTLS() *tls.Config {
 	return c
 }
 
-func (n *Node) certificateWarnings() []registry.Notice {
+func (n *Node) certificateWarnings() []record.Notice {
 	if n.cfg.PageCertificate == "" {
 		return nil
 	}
 	name := n.id.Self().Name
-	warn := func(fault string) []registry.Notice {
+	warn := func(fault string) []record.Notice {
 		text := "the certificate of the web page on " + name + " " + fault
 		advice := "Replace " + n.cfg.PageCertificate + " and its key. That needs no restart."
-		return []registry.Notice{machineWarning(code.PageCertificate, name, text, advice)}
+		return []record.Notice{machineWarning(code.PageCertificate, name, text, advice)}
 	}
 	switch own, err := tls.LoadX509KeyPair(n.cfg.PageCertificate, n.cfg.PageKey); {
 	case err != nil:

@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/pool"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -22,14 +22,14 @@ const fillingPercent = 90
 // of a volume gives no condition, because other units do not need it.
 type ownDisk struct {
 	path      string
-	condition registry.Condition
+	condition record.Condition
 }
 
 // systemDisks returns the paths that all units need.
 func (c *Config) systemDisks() []ownDisk {
-	all := []ownDisk{{c.Dir, registry.CannotWrite}}
+	all := []ownDisk{{c.Dir, record.CannotWrite}}
 	if _, err := os.Stat(quadlet.DefaultGenerator); err == nil && c.ownsHost() && !c.Self.Witness {
-		all = append(all, ownDisk{quadlet.DefaultDataDir, registry.CannotWrite}, ownDisk{quadlet.StorageDir(), registry.CannotContain})
+		all = append(all, ownDisk{quadlet.DefaultDataDir, record.CannotWrite}, ownDisk{quadlet.StorageDir(), record.CannotContain})
 	}
 	return all
 }
@@ -55,8 +55,8 @@ func (n *Node) lookAtDisks(ctx context.Context) error {
 }
 
 // judgeDisks returns the conditions that follow from the disks, and the warnings. It names each disk once.
-func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []registry.Notice) {
-	conditions, seen := registry.Conditions{}, map[string]bool{}
+func (n *Node) judgeDisks() (conditions record.Conditions, warnings []record.Notice) {
+	conditions, seen := record.Conditions{}, map[string]bool{}
 	all := n.ownDisks.Load()
 	if all == nil {
 		return conditions, nil
@@ -64,9 +64,9 @@ func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []registry
 	for _, d := range *all {
 		s := n.disks.State(d.path)
 		key := fmt.Sprint(s.Device, s.Fault)
-		warn := func(kind registry.FindingCode, fault, advice string) {
+		warn := func(kind record.FindingCode, fault, advice string) {
 			name := n.id.Self().Name
-			warnings = append(warnings, registry.Notice{
+			warnings = append(warnings, record.Notice{
 				Code:    kind,
 				Subject: d.path,
 				Machine: name,
@@ -100,10 +100,10 @@ func fillingAdvice(device uint64) string {
 }
 
 // conditions is fleet.Config.Conditions.
-func (n *Node) conditions(context.Context) registry.Conditions {
+func (n *Node) conditions(context.Context) record.Conditions {
 	all, _ := n.judgeDisks()
 	if reason := n.router.Trouble(); reason != "" {
-		all[registry.CannotServe] = reason
+		all[record.CannotServe] = reason
 	}
 	return all
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Two machines have no quorum without the damaged member. But the other one has each acknowledged write.
@@ -38,8 +38,8 @@ func TestTwoMachinesOutliveABadDiskAndTellOfIt(t *testing.T) {
 		check(wait.Until(ctx, func() error {
 			s := must(a.Status(ctx))
 			events, err := a.Fleet().Events(ctx, time.Time{})
-			isRecorded := func(e registry.Event) bool {
-				return e.Kind == registry.EventStore && strings.HasPrefix(e.Text, "b has given up")
+			isRecorded := func(e record.Event) bool {
+				return e.Kind == record.EventStore && strings.HasPrefix(e.Text, "b has given up")
 			}
 			if len(s.Problems) > 0 || !slices.ContainsFunc(s.Warnings, isReplaced) || !slices.ContainsFunc(events, isRecorded) {
 				return errors.Join(err, fmt.Errorf("got %v, %v and %v, want only a warning and an event", s.Problems, s.Warnings, events))

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // pendingMembers is the status of the store, which is read while the machines report. It is empty after an error.
@@ -83,12 +83,12 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, members *pe
 }
 
 // rootCause returns the one problem of this machine that explains all others, or nil.
-func (s Status) rootCause() []registry.Notice {
+func (s Status) rootCause() []record.Notice {
 	switch {
 	case s.addressGone:
-		return []registry.Notice{s.addressProblem()}
+		return []record.Notice{s.addressProblem()}
 	case slices.ContainsFunc(s.Machines, s.showsRemoval):
-		return []registry.Notice{{
+		return []record.Notice{{
 			Code:    code.MachineRemoved,
 			Text:    cluster.ErrRemoved.Error(),
 			Advice:  "Its units may also run elsewhere. To stop them, run: strake leave --force",
@@ -108,35 +108,35 @@ func (s Status) showsRemoval(m MachineStatus) bool {
 }
 
 // reachProblems explains why this machine does not reach another one, or its own daemon.
-func (s Status) reachProblems(m MachineStatus) []registry.Notice {
+func (s Status) reachProblems(m MachineStatus) []record.Notice {
 	advice := "Check its power, its network, its firewall, its address and \"systemctl status strake\"."
 	switch {
 	case m.portErr != nil:
 		text := fmt.Sprintf("%s cannot serve as a member of the store: %v", m.Name, m.portErr)
 		advice = "Open TCP ports 2379 and 2380 between all machines, and stop other programs that use them."
-		return []registry.Notice{machineProblem(code.MemberBlocked, m.Name, text, advice)}
+		return []record.Notice{machineProblem(code.MemberBlocked, m.Name, text, advice)}
 	case m.Err == nil:
 		return nil
 	case m.State == "rebooting":
 		advice = "It is rebooting for an update. If it does not return, check its console."
 	case m.Machine == s.self:
 		advice = "This is the daemon of this machine. See: systemctl status strake, and journalctl -u strake"
-	case isAnswer(m.Err) || slices.ContainsFunc(s.Fleet.Machines, func(r registry.Machine) bool { return r.ID == m.ID }):
+	case isAnswer(m.Err) || slices.ContainsFunc(s.Fleet.Machines, func(r record.Machine) bool { return r.ID == m.ID }):
 	case s.StoreErr == nil:
 		advice += " If it is lost for ever, run: strake remove " + m.Name
 	}
 	text := fmt.Sprintf("%s does not respond: %v", m.Name, m.Err)
-	return []registry.Notice{machineProblem(code.MachineUnreachable, m.Name, text, advice)}
+	return []record.Notice{machineProblem(code.MachineUnreachable, m.Name, text, advice)}
 }
 
 // clockProblems compares each clock with the median. Of two clocks the later one counts as right, because
 // a machine without a battery boots in the past.
-func (s Status) clockProblems() (all []registry.Notice) {
+func (s Status) clockProblems() (all []record.Notice) {
 	known := slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Time.IsZero() })
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.clockOffset, b.clockOffset) })
 	for _, m := range known {
 		median := known[len(known)/2]
-		if (m.clockOffset - median.clockOffset).Abs() > registry.MaxClockOffset {
+		if (m.clockOffset - median.clockOffset).Abs() > record.MaxClockOffset {
 			text := fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime))
 			advice := "Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true"
 			all = append(all, machineProblem(code.ClockWrong, m.Name, text, advice))

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -54,8 +55,8 @@ type drill struct {
 }
 
 // history returns the part of a new history that says whether it is a drill.
-func (o RestoreOptions) history() (registry.BackupHistory, error) {
-	h := registry.BackupHistory{Drill: o.Drill}
+func (o RestoreOptions) history() (record.BackupHistory, error) {
+	h := record.BackupHistory{Drill: o.Drill}
 	if !o.Drill && len(o.DrillAllow) > 0 {
 		return h, errors.New("only a drill takes allowed networks")
 	}
@@ -69,7 +70,7 @@ func (o RestoreOptions) history() (registry.BackupHistory, error) {
 	allowsAll := func(zero netip.Addr) bool { return slices.Contains(allow, netip.PrefixFrom(zero, 0)) }
 	isOpen := allowsAll(netip.IPv4Unspecified()) && allowsAll(netip.IPv6Unspecified())
 	if o.Drill && !isOpen {
-		h.Confinement = &registry.Confinement{Allow: allow}
+		h.Confinement = &record.Confinement{Allow: allow}
 	}
 	return h, nil
 }
@@ -91,7 +92,7 @@ func forgetOldMachines(ctx context.Context, store kv.Store, reg *registry.Regist
 }
 
 // markDrill writes drillFile if the history is that of a drill.
-func markDrill(dir string, h registry.BackupHistory) error {
+func markDrill(dir string, h record.BackupHistory) error {
 	if !h.Drill {
 		return nil
 	}
@@ -127,7 +128,7 @@ func (n *Node) confine() error {
 	if isUnconfined || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	var c registry.Confinement
+	var c record.Confinement
 	if err == nil {
 		err = json.Unmarshal(text, &c)
 	}

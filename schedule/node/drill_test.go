@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/memory"
 )
 
@@ -49,7 +49,7 @@ func TestADrillStartsNoUnitThatItCannotConfine(t *testing.T) {
 		awaitStatus(t, c, "b up; c up; .*cannot start.*the drill cannot keep the units of this machine from the outside.*")
 		wantDrillWarning(t, c, "its units reach nothing outside but 192.0.2.0/24;")
 		for _, u := range must(c.Status(t.Context())).Fleet.Units {
-			if u.Verdict.Kind != registry.Failing || u.Verdict.Code != "unit-unconfined" {
+			if u.Verdict.Kind != record.Failing || u.Verdict.Code != "unit-unconfined" {
 				t.Errorf("got %+v, want the code unit-unconfined", u.Verdict)
 			}
 		}

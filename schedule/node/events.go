@@ -17,14 +17,14 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // minOutage is the shortest loss of the quorum that is an event. An election takes less.
 const minOutage = 10 * time.Second
 
 // record adds an event about this machine.
-func (n *Node) record(e registry.Event) {
+func (n *Node) record(e record.Event) {
 	e.Machine, e.MachineName = n.id.Self().ID, n.id.Self().Name
 	n.events.Add(e)
 }
@@ -35,7 +35,7 @@ func (n *Node) recordStart(ctx context.Context) error {
 	var info unix.Sysinfo_t
 	if id, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil && n.cfg.Systemd != nil && unix.Sysinfo(&info) == nil {
 		booted := begin.Add(-time.Duration(info.Uptime) * time.Second)
-		n.record(registry.Event{Time: booted, Kind: registry.EventBoot, Text: self.Name + " has booted", ID: "boot " + self.ID + " " + string(id)})
+		n.record(record.Event{Time: booted, Kind: record.EventBoot, Text: self.Name + " has booted", ID: "boot " + self.ID + " " + string(id)})
 	}
 	r := n.ownReport()
 	if r.Version == "" || n.cluster.Ready(ctx) != nil {
@@ -45,13 +45,13 @@ func (n *Node) recordStart(ctx context.Context) error {
 	if version, _, err := release.Running("/"); err == nil && release.IsImage("/") {
 		text += " on version " + version + " of the operating system"
 	}
-	var events []registry.Event
+	var events []record.Event
 	if wait.Until(ctx, func() (err error) { events, err = n.registry.Events(ctx, time.Time{}); return err }) != nil {
 		return nil
 	}
-	events = slices.DeleteFunc(events, func(e registry.Event) bool { return e.Kind != registry.EventUpdate || e.Machine != self.ID })
+	events = slices.DeleteFunc(events, func(e record.Event) bool { return e.Kind != record.EventUpdate || e.Machine != self.ID })
 	if len(events) == 0 || events[len(events)-1].Text != text {
-		n.record(registry.Event{Time: begin, Kind: registry.EventUpdate, Text: text})
+		n.record(record.Event{Time: begin, Kind: record.EventUpdate, Text: text})
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ func (n *Node) recordOutages(ctx context.Context) error {
 		case !lost.IsZero() && err == nil:
 			if d := time.Since(lost).Round(time.Second); d >= minOutage && n.cluster.Member() != nil {
 				text := fmt.Sprintf("%s reached no quorum of the store for about %v", n.id.Self().Name, d)
-				n.record(registry.Event{Time: lost, Kind: registry.EventQuorum, Text: text, Problem: true})
+				n.record(record.Event{Time: lost, Kind: record.EventQuorum, Text: text, Problem: true})
 			}
 			lost = time.Time{}
 			n.alerts.Notify()
@@ -89,10 +89,10 @@ func (n *Node) recordHalts(ctx context.Context) error {
 			id = fmt.Sprint("halt ", h.Time.UnixNano(), " ", h.Reason)
 		}
 		if last != "" && last != id {
-			n.events.Add(registry.Event{Kind: registry.EventReboot, Text: "reboots are resumed", ID: "end of " + last})
+			n.events.Add(record.Event{Kind: record.EventReboot, Text: "reboots are resumed", ID: "end of " + last})
 		}
 		if h != nil && last != id {
-			e := registry.Event{Time: h.Time, Kind: registry.EventReboot, Machine: h.Holder, Problem: true, ID: id}
+			e := record.Event{Time: h.Time, Kind: record.EventReboot, Machine: h.Holder, Problem: true, ID: id}
 			for _, m := range n.id.Machines() {
 				if m.ID == h.Holder {
 					h.Holder, e.MachineName = m.Name, m.Name
@@ -108,7 +108,7 @@ func (n *Node) recordHalts(ctx context.Context) error {
 
 // recordReboot records a change of the reboot coordinator.
 func (n *Node) recordReboot(before, s host.Status) {
-	name, e := n.id.Self().Name, registry.Event{Kind: registry.EventReboot}
+	name, e := n.id.Self().Name, record.Event{Kind: record.EventReboot}
 	switch {
 	case s.Err != nil && s.Phase != reboot.PhaseDraining && s.Phase != reboot.PhaseRebooting: // no reboot has begun
 		return

@@ -15,16 +15,18 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // scene describes a cluster of the machines m1, m2 and m3. The zero value has no problem.
 type scene struct {
-	groups []registry.VolumeGroup
-	states []registry.UnitState // of launched units on m1
-	store  registry.Backup
+	groups []record.VolumeGroup
+	states []record.UnitState // of launched units on m1
+	store  record.Backup
 	change func(*Status)
 }
 
@@ -42,15 +44,15 @@ func (c scene) status(t *testing.T) (s Status) {
 	defer store.Close()
 	reg := registry.New(store, registry.Config{})
 	for _, name := range []string{"m1", "m2", "m3"} {
-		_, err := reg.Join(ctx, registry.Machine{ID: name, Facts: map[string]string{"hostname": name}}, name, time.Hour)
+		_, err := reg.Join(ctx, record.Machine{ID: name, Facts: map[string]string{"hostname": name}}, name, time.Hour)
 		check(err)
 		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: name, Name: name}, Report: Report{Time: time.Now()}})
 	}
-	check(reg.UpdateRepository(ctx, func(r *registry.Repository) {
-		*r = registry.Repository{Address: "/backups", KeyFetched: true, Store: c.store}
+	check(reg.UpdateRepository(ctx, func(r *record.Repository) {
+		*r = record.Repository{Address: "/backups", KeyFetched: true, Store: c.store}
 	}))
 	for _, g := range c.groups {
-		check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *registry.VolumeGroup) error {
+		check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *record.VolumeGroup) error {
 			*stored = g
 			return nil
 		}))
@@ -60,7 +62,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	for _, state := range c.states {
 		state.Machine = "m1"
 		state.State.Hash = file.Hash()
-		check(reg.CreateUnit(ctx, state.Unit, file, registry.Launched))
+		check(reg.CreateUnit(ctx, state.Unit, file, record.Launched))
 		check(reg.Schedule(ctx, state.Unit, "m1"))
 		check(reg.PublishState(ctx, state, time.Hour))
 	}
@@ -68,7 +70,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	check(err)
 	proxy, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
 	check(err)
-	s.Fleet.Units = append(s.Fleet.Units, registry.UnitSummary{Unit: registry.Unit{Name: IngressUnit, File: proxy, DesiredState: registry.Launched}})
+	s.Fleet.Units = append(s.Fleet.Units, status.UnitSummary{Unit: record.Unit{Name: IngressUnit, File: proxy, DesiredState: record.Launched}})
 	if c.change != nil {
 		c.change(&s)
 	}
@@ -77,17 +79,17 @@ func (c scene) status(t *testing.T) (s Status) {
 }
 
 // group returns a volume on m1 that wants a copy on each holder.
-func group(volume string, backup registry.Backup, holders ...registry.Holder) registry.VolumeGroup {
+func group(volume string, backup record.Backup, holders ...record.Holder) record.VolumeGroup {
 	holders = slices.Clone(holders)
 	for i, h := range holders {
 		if !h.Filling {
 			holders[i].Snapshot = volume + "/snap-e-1-1"
 		}
 	}
-	return registry.VolumeGroup{
+	return record.VolumeGroup{
 		ID:         volume,
 		Volumes:    []unit.Volume{{Name: volume}},
-		GroupRules: registry.GroupRules{Copies: len(holders) + 1},
+		GroupRules: record.GroupRules{Copies: len(holders) + 1},
 		Machine:    "m1",
 		Epoch:      "e",
 		Holders:    holders,
@@ -95,12 +97,12 @@ func group(volume string, backup registry.Backup, holders ...registry.Holder) re
 	}
 }
 
-func failingCopy(machine string) registry.Holder {
-	return registry.Holder{Machine: machine, Filling: true, Behind: true, Error: "no space"}
+func failingCopy(machine string) record.Holder {
+	return record.Holder{Machine: machine, Filling: true, Behind: true, Error: "no space"}
 }
 
 func site(host string, c ingress.Certificate) ServiceStatus {
-	service := registry.Service{Frontend: unit.Frontend{Host: host}, Owner: "web", Backends: []registry.Backend{{}}}
+	service := record.Service{Frontend: unit.Frontend{Host: host}, Owner: "web", Backends: []record.Backend{{}}}
 	return ServiceStatus{Service: service, Certificate: &c}
 }
 
@@ -108,29 +110,29 @@ func site(host string, c ingress.Certificate) ServiceStatus {
 func manyFaults() scene {
 	now := time.Now()
 	long := now.AddDate(0, -3, 0)
-	good := registry.Backup{Tested: now}
+	good := record.Backup{Tested: now}
 	lost := group("lost", good)
 	lost.Fault = "the pool is gone"
 	stuck := group("stuck", good)
 	stuck.Stuck = "no space"
-	stuck.Kept = []registry.KeptData{
+	stuck.Kept = []record.KeptData{
 		{Name: "k1", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-d-1-1"},
 		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-c-1-1", LostAfter: long},
 		{Name: "k3", Machine: "m3", Volumes: []string{"stuck"}, LostAfter: long, Time: now},
 	}
-	missing := registry.Run{Data: registry.DataFault{Volume: "/srv/my data", Reason: "is missing"}}
+	missing := record.Run{Data: record.DataFault{Volume: "/srv/my data", Reason: "is missing"}}
 	return scene{
-		store: registry.Backup{Lacks: long},
-		groups: []registry.VolumeGroup{
+		store: record.Backup{Lacks: long},
+		groups: []record.VolumeGroup{
 			lost,
 			stuck,
-			group("old", registry.Backup{Lacks: long, Error: "timeout"}, failingCopy("m2"), registry.Holder{Machine: "m3"}),
-			group("damaged", registry.Backup{TestError: "differs"}, registry.Holder{Machine: "m2", Behind: true}),
-			group("untested", registry.Backup{Tested: long}),
-			group("failing", registry.Backup{Error: "timeout"}),
-			group("new", registry.Backup{}),
+			group("old", record.Backup{Lacks: long, Error: "timeout"}, failingCopy("m2"), record.Holder{Machine: "m3"}),
+			group("damaged", record.Backup{TestError: "differs"}, record.Holder{Machine: "m2", Behind: true}),
+			group("untested", record.Backup{Tested: long}),
+			group("failing", record.Backup{Error: "timeout"}),
+			group("new", record.Backup{}),
 		},
-		states: []registry.UnitState{
+		states: []record.UnitState{
 			{Unit: "web@1.service", State: unit.State{Active: "failed", Result: "exit-code"}},
 			{Unit: "db.service", State: unit.State{Load: "error"}, Run: missing},
 			{Unit: "cache.service", State: unit.State{Active: "active"}, Run: missing},
@@ -153,11 +155,11 @@ func addMachineFaults(s *Status) {
 	m.clockOffset = time.Hour
 	m.portErr = errors.New("port 2380: refused")
 	m.Failures = map[Part]string{partDNS: "address in use", partFirewall: "blocked\nOpen it.", partNetworkConfig: "unknown key"}
-	m.Conditions = registry.Conditions{
-		registry.CannotWrite:      "the disk of /var is full",
-		registry.CannotContain:    "Podman hangs",
-		registry.CannotServe:      "it reaches no backend",
-		registry.KeepsGettingLost: "it was lost 3 times",
+	m.Conditions = record.Conditions{
+		record.CannotWrite:      "the disk of /var is full",
+		record.CannotContain:    "Podman hangs",
+		record.CannotServe:      "it reaches no backend",
+		record.KeepsGettingLost: "it was lost 3 times",
 	}
 	m.RolledBack = "does not start"
 	m.NoUpdateSource = true
@@ -175,10 +177,10 @@ func addServiceFaults(s *Status) {
 		Problems: map[string]string{"*:81": "no backend", "https://new.example.com": "bad certificate"},
 	}
 	s.Services = []ServiceStatus{
-		{Service: registry.Service{Frontend: unit.Frontend{Port: 80}, Owner: "web", Conflict: "api has it"}},
-		{Service: registry.Service{Frontend: unit.Frontend{Port: 81}, Owner: "web"}},
-		{Service: registry.Service{Frontend: unit.Frontend{Addr: shared, Port: 80}}},
-		{Service: registry.Service{Frontend: unit.Frontend{Addr: netip.MustParseAddr("fd00::1"), Port: 80}}},
+		{Service: record.Service{Frontend: unit.Frontend{Port: 80}, Owner: "web", Conflict: "api has it"}},
+		{Service: record.Service{Frontend: unit.Frontend{Port: 81}, Owner: "web"}},
+		{Service: record.Service{Frontend: unit.Frontend{Addr: shared, Port: 80}}},
+		{Service: record.Service{Frontend: unit.Frontend{Addr: netip.MustParseAddr("fd00::1"), Port: 80}}},
 		site("new.example.com", ingress.Certificate{}),
 		site("refused.example.com", ingress.Certificate{Failure: "refused"}),
 		site("expired.example.com", ingress.Certificate{Problem: "it has expired"}),

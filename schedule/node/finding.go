@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Problem is a finding: something is wrong, or will be at a known time.
@@ -18,16 +18,16 @@ type Problem struct {
 	// Advice is the next step, worded for an operator who has the programs strake and fleetctl.
 	Advice string
 	// Code, Subject and Machine identify the finding, see [registry.Notice].
-	Code    registry.FindingCode `json:",omitempty"`
-	Subject string               `json:",omitempty"`
-	Machine string               `json:",omitempty"`
+	Code    record.FindingCode `json:",omitempty"`
+	Subject string             `json:",omitempty"`
+	Machine string             `json:",omitempty"`
 }
 
 // judge sets Problems and Warnings. It is the only list of findings: the command, the page, the API, alerts and
 // metrics all show it. A cause comes before its effects. Only the data of a silent machine comes before that machine,
 // because its finding tells what happens next.
 func (s *Status) judge(now time.Time) {
-	var causes, effects []registry.Notice
+	var causes, effects []record.Notice
 	for _, m := range s.Machines {
 		proxyFails := m.Traffic != nil && m.Traffic.Proxy != ""
 		for _, n := range m.Conditions.Findings(m.Name) {
@@ -42,7 +42,7 @@ func (s *Status) judge(now time.Time) {
 			causes = append(causes, n)
 		}
 	}
-	var ofLostData, ofFleet []registry.Notice
+	var ofLostData, ofFleet []record.Notice
 	for _, n := range s.Fleet.Findings() {
 		if n.Code == code.VolumeUnreachable {
 			ofLostData = append(ofLostData, n)
@@ -99,7 +99,7 @@ func (c *Client) Findings(ctx context.Context) ([]api.Finding, error) {
 }
 
 // splitFindings converts findings to the form of a Status or a Report.
-func splitFindings(all []registry.Notice) (problems, warnings []Problem) {
+func splitFindings(all []record.Notice) (problems, warnings []Problem) {
 	for _, n := range all {
 		p := Problem{Code: n.Code, Subject: n.Subject, Machine: n.Machine, What: n.Text, Advice: n.Advice}
 		if n.Problem {
@@ -112,15 +112,15 @@ func splitFindings(all []registry.Notice) (problems, warnings []Problem) {
 }
 
 // joinFindings is the reverse of splitFindings. It adds the codes that an earlier version has not sent.
-func joinFindings(problems, warnings []Problem) (all []registry.Notice) {
+func joinFindings(problems, warnings []Problem) (all []record.Notice) {
 	for i, p := range slices.Concat(problems, warnings) {
 		isProblem := i < len(problems)
 		id := p.id()
 		if id.Code == "" {
 			id = code.OfOldFinding(p.What, p.Advice, isProblem)
 		}
-		all = append(all, registry.Notice{
-			Code:    registry.FindingCode(id.Code),
+		all = append(all, record.Notice{
+			Code:    record.FindingCode(id.Code),
 			Subject: id.Subject,
 			Machine: id.Machine,
 			Text:    p.What,
@@ -136,12 +136,12 @@ func (p Problem) id() code.ID {
 }
 
 // machineWarning returns a warning about the named machine as a whole.
-func machineWarning(kind registry.FindingCode, name, text, advice string) registry.Notice {
-	return registry.Notice{Code: kind, Subject: name, Machine: name, Text: text, Advice: advice}
+func machineWarning(kind record.FindingCode, name, text, advice string) record.Notice {
+	return record.Notice{Code: kind, Subject: name, Machine: name, Text: text, Advice: advice}
 }
 
 // machineProblem is like machineWarning.
-func machineProblem(kind registry.FindingCode, name, text, advice string) registry.Notice {
+func machineProblem(kind record.FindingCode, name, text, advice string) record.Notice {
 	n := machineWarning(kind, name, text, advice)
 	n.Problem = true
 	return n

@@ -11,8 +11,9 @@ import (
 
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -47,9 +48,9 @@ func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 		{14 * day, "", "Problem: the certificate of shop is not renewed, and ends .*\n"},
 	} {
 		s := Status{
-			Fleet: registry.Overview{Units: []registry.UnitSummary{{Unit: registry.Unit{Name: IngressUnit, File: file, DesiredState: registry.Launched}}}},
+			Fleet: status.Overview{Units: []status.UnitSummary{{Unit: record.Unit{Name: IngressUnit, File: file, DesiredState: record.Launched}}}},
 			Services: []ServiceStatus{{
-				Service:     registry.Service{Frontend: unit.Frontend{Host: "shop"}},
+				Service:     record.Service{Frontend: unit.Frontend{Host: "shop"}},
 				Certificate: &ingress.Certificate{Expires: ends, Renews: ends.Add(-30 * day), Failure: c.failure},
 			}},
 		}
@@ -61,7 +62,7 @@ func TestTheCauseComesFirst(t *testing.T) {
 	s := Status{StoreErr: errors.New("no quorum")}
 	for _, name := range []string{"m1", "m2"} {
 		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{Name: name}, Report: Report{
-			Failures: map[Part]string{partStore: "no space"}, Conditions: registry.Conditions{registry.CannotWrite: "the disk is full"},
+			Failures: map[Part]string{partStore: "no space"}, Conditions: record.Conditions{record.CannotWrite: "the disk is full"},
 		}})
 	}
 	wantFindings(t, s, time.Now(), `Problem: m1 cannot write: the disk is full .*
@@ -74,9 +75,9 @@ func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 	const hang = "HAProxy hangs"
 	s := Status{
 		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Report: Report{
-			Traffic: &TrafficReport{Proxy: hang}, Conditions: registry.Conditions{registry.CannotServe: hang},
+			Traffic: &TrafficReport{Proxy: hang}, Conditions: record.Conditions{record.CannotServe: hang},
 		}}},
-		Fleet: registry.Overview{Units: []registry.UnitSummary{{Unit: registry.Unit{Name: "web.service"}, Problem: "is down"}}},
+		Fleet: status.Overview{Units: []status.UnitSummary{{Unit: record.Unit{Name: "web.service"}, Problem: "is down"}}},
 	}
 	wantFindings(t, s, time.Now(), "Problem: m1 cannot serve: HAProxy hangs.*\nProblem: web.service: is down.*\n")
 }
@@ -84,9 +85,9 @@ func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 func TestTheDataOfADeadMachineComesFirst(t *testing.T) {
 	s := Status{
 		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Err: errors.New("timeout")}},
-		Fleet: registry.Overview{
-			Units:   []registry.UnitSummary{{Unit: registry.Unit{Name: "db.service"}, Problem: "is down"}},
-			Notices: []registry.Notice{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
+		Fleet: status.Overview{
+			Units:   []status.UnitSummary{{Unit: record.Unit{Name: "db.service"}, Problem: "is down"}},
+			Notices: []record.Notice{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
 		},
 	}
 	wantFindings(t, s, time.Now(), "Problem: volume rows fails over.*\nProblem: m1 does not respond.*\nProblem: db.service: is down.*\n")
@@ -97,7 +98,7 @@ func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 	const kept = `Problem: m2 does not respond.*"systemctl status strake".\n`
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}}, time.Now(), ".*strake remove m2\n")
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: syscall.ECONNREFUSED}}}, time.Now(), kept)
-	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: registry.Overview{Machines: []registry.Machine{{ID: "2"}}}}, time.Now(), kept)
+	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: status.Overview{Machines: []record.Machine{{ID: "2"}}}}, time.Now(), kept)
 }
 
 func TestADamagedMemberHasOneProblemWithTheNextStep(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -42,10 +43,10 @@ type HTTPSConfig struct {
 }
 
 // readIngress returns IngressUnit, or the zero Unit. It fails if a user's unit has this name.
-func (c *Client) readIngress(ctx context.Context) (registry.Unit, error) {
+func (c *Client) readIngress(ctx context.Context) (record.Unit, error) {
 	u, err := c.registry.Unit(ctx, IngressUnit)
 	if errors.Is(err, registry.ErrUnitNotFound) {
-		return registry.Unit{}, nil
+		return record.Unit{}, nil
 	}
 	if err == nil && !router.IsProxy(u) {
 		err = fmt.Errorf("the cluster has another unit with the name %s: rename it first", IngressUnit)
@@ -149,7 +150,7 @@ func (c *Client) enableOldHTTPS(ctx context.Context, addrs []netip.Addr, setting
 func (c *Client) planIngress(ctx context.Context, f *unit.File) (*deploy.Plan, error) {
 	c.cfg.Progress("Starting HAProxy on all machines")
 	entry := quadlet.Entry{Unit: unit.Unit{Name: IngressUnit, File: f}}
-	folder := deploy.Folder{Units: []deploy.Unit{{Entry: entry, DesiredState: registry.Launched}}}
+	folder := deploy.Folder{Units: []deploy.Unit{{Entry: entry, DesiredState: record.Launched}}}
 	return deploy.NewPlan(ctx, c.fleet, folder, deploy.PlanOptions{})
 }
 

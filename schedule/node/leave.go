@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -36,9 +37,9 @@ type Removal struct {
 	Machine trust.Machine
 	// Data stays on its disk. Units with this data wait until the machine joins again, or until
 	// [api.Client.ForgetVolume].
-	Data []registry.Volume
+	Data []record.Volume
 	// Points are the recovery points from before updates, and the kept data, that stay on its disk.
-	Points []registry.RecoveryPoint
+	Points []record.RecoveryPoint
 	// Sites are the names whose DNS records may have its address, because HTTPS is served on all machines.
 	Sites []string
 	// Unconfirmed has a problem for each machine that may still trust it.
@@ -223,7 +224,7 @@ func (c *Client) checkNoUnitNeedsData(ctx context.Context, id string) error {
 	for _, v := range removalOf(trust.Machine{ID: id}, volumes).Data {
 		for _, user := range v.Users {
 			isItsVolume := func(own unit.Volume) bool { return own.Source == user.Source }
-			needsIt := func(u registry.Unit) bool {
+			needsIt := func(u record.Unit) bool {
 				return u.Name == user.Unit && slices.ContainsFunc(u.Profile.Volumes, isItsVolume)
 			}
 			if !user.Free && slices.ContainsFunc(units, needsIt) {
@@ -275,7 +276,7 @@ func (c *Client) handOverGroups(ctx context.Context) error {
 		return err
 	}
 	for _, g := range l.VolumeGroups() {
-		if m, obstacle := l.PlanGroupMove(g, registry.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else leaving.Copies reports them
+		if m, obstacle := l.PlanGroupMove(g, record.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else leaving.Copies reports them
 			err = errors.Join(err, c.fleet.MoveVolume(ctx, g.Volumes[0].Name, m.From, m.To, c.cfg.Progress))
 		}
 	}
@@ -318,17 +319,17 @@ func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal,
 			if k.Machine != m.ID {
 				continue
 			}
-			p := registry.RecoveryPoint{Kind: registry.PointKept, Time: k.Time, Volume: cmp.Or(k.Volumes...), Machine: k.Machine, Name: k.Name}
+			p := record.RecoveryPoint{Kind: record.PointKept, Time: k.Time, Volume: cmp.Or(k.Volumes...), Machine: k.Machine, Name: k.Name}
 			if len(g.Volumes) > 0 {
 				p.Volume = g.Volumes[0].Name
 			}
 			if k.Update != nil {
-				p.Kind = registry.PointUpdate
+				p.Kind = record.PointUpdate
 			}
 			r.Points = append(r.Points, p)
 		}
 	}
-	isOnAllMachines := func(s registry.Service) bool { return s.Owner+".service" == IngressUnit && !s.Addr.IsValid() }
+	isOnAllMachines := func(s record.Service) bool { return s.Owner+".service" == IngressUnit && !s.Addr.IsValid() }
 	if !m.Witness && slices.ContainsFunc(o.Services, isOnAllMachines) {
 		for _, service := range o.Services {
 			if service.Host != "" {
@@ -339,8 +340,8 @@ func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal,
 	return r, nil
 }
 
-func removalOf(m trust.Machine, all []registry.Volume) Removal {
-	return Removal{Machine: m, Data: slices.DeleteFunc(slices.Clone(all), func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })}
+func removalOf(m trust.Machine, all []record.Volume) Removal {
+	return Removal{Machine: m, Data: slices.DeleteFunc(slices.Clone(all), func(v record.Volume) bool { return v.Machine != m.ID || v.Forgotten })}
 }
 
 // completeRemoval is the last step of each way out of the cluster. It ends the registration of a machine whose
@@ -396,7 +397,7 @@ func Cleanup(ctx context.Context, cfg Config) (err error) {
 func removeUnits(ctx context.Context, cfg Config) error {
 	f, err := fleet.Open(ctx, fleet.Config{
 		Registry: registry.New(nil, registry.Config{}), // an agent that has never run does not use it
-		Machine:  registry.Machine{ID: "unregistered"}, Runner: cfg.Runner, Systemd: *cmp.Or(cfg.Systemd, &systemd.Config{}),
+		Machine:  record.Machine{ID: "unregistered"}, Runner: cfg.Runner, Systemd: *cmp.Or(cfg.Systemd, &systemd.Config{}),
 	})
 	if err != nil {
 		return err

@@ -15,14 +15,15 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // departures returns the kinds of the events in which a machine has gone.
-func departures(t testing.TB, n *node.Node, id string) (kinds []registry.EventKind) {
+func departures(t testing.TB, n *node.Node, id string) (kinds []record.EventKind) {
 	for _, e := range must(n.Fleet().Events(t.Context(), time.Time{})) {
-		if e.Machine == id && (e.Kind == registry.EventMachineDown || e.Kind == registry.EventMachineLost) {
+		if e.Machine == id && (e.Kind == record.EventMachineDown || e.Kind == record.EventMachineLost) {
 			kinds = append(kinds, e.Kind)
 		}
 	}
@@ -46,7 +47,7 @@ func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 			cfg.TTL = time.Hour // only a removal ends the registration
 			check(way.take(start(t, cfg, a)))
 			err := wait.Until(ctx, func() error {
-				if got, want := departures(t, a, way.name), []registry.EventKind{registry.EventMachineDown}; !slices.Equal(got, want) {
+				if got, want := departures(t, a, way.name), []record.EventKind{record.EventMachineDown}; !slices.Equal(got, want) {
 					return fmt.Errorf("the machine that %s: got the events %v, want %v", way.name, got, want)
 				}
 				if got := must(registry.New(a.Store(), registry.Config{}).Names(ctx)); len(got) != 1 {
@@ -67,15 +68,15 @@ func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		b := start(t, config(t, "b"), a)
-		check(registry.New(a.Store(), registry.Config{}).UpdateVolumeGroup(ctx, "rows", func(g *registry.VolumeGroup) error {
-			*g = registry.VolumeGroup{
+		check(registry.New(a.Store(), registry.Config{}).UpdateVolumeGroup(ctx, "rows", func(g *record.VolumeGroup) error {
+			*g = record.VolumeGroup{
 				ID:         "rows",
 				Volumes:    []unit.Volume{{Name: "rows"}},
-				GroupRules: registry.GroupRules{Copies: 2},
+				GroupRules: record.GroupRules{Copies: 2},
 				Machine:    "a",
 				Epoch:      "e",
-				Holders:    []registry.Holder{{Machine: "b", Snapshot: "rows/snap-e-1-1"}},
-				Kept: []registry.KeptData{
+				Holders:    []record.Holder{{Machine: "b", Snapshot: "rows/snap-e-1-1"}},
+				Kept: []record.KeptData{
 					{Name: "on-a", Machine: "a", Volumes: []string{"rows"}, Snapshot: "rows/kept-c-1-1"},
 					{Name: "on-b", Machine: "b", Volumes: []string{"rows"}, Snapshot: "rows/kept-d-1-1"},
 				},
@@ -103,7 +104,7 @@ func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
 		a := start(t, config(t, "a"), nil)
 		deployWeb(t, a, "Pin=first\n[Service]\nStateDirectory=rows\n")
 		b := start(t, config(t, "b"), a)
-		check(registry.New(b.Store(), registry.Config{}).SetDesiredState(ctx, "web.service", registry.Inactive))
+		check(registry.New(b.Store(), registry.Config{}).SetDesiredState(ctx, "web.service", record.Inactive))
 		time.Sleep(10 * time.Second)
 		_, err := a.HandOver(ctx)
 		wantError(t, err, "web.service needs the volume /var/lib/rows")

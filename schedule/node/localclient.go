@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/localclient"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -40,11 +40,11 @@ func (n *Node) mustLogIn() func(*http.Request) bool {
 }
 
 // storeAccessWarnings names the units that have the store only because their files are older than Store=.
-func (s Status) storeAccessWarnings() (all []registry.Notice) {
-	isOpen := slices.ContainsFunc(s.Fleet.Machines, func(m registry.Machine) bool { return m.Facts[registry.OpenStoreFact] != "" })
+func (s Status) storeAccessWarnings() (all []record.Notice) {
+	isOpen := slices.ContainsFunc(s.Fleet.Machines, func(m record.Machine) bool { return m.Facts[record.OpenStoreFact] != "" })
 	for _, u := range s.Fleet.Units {
-		if isOpen && u.Options.Store == unit.StoreUnstated && u.DesiredState != registry.Inactive {
-			all = append(all, registry.Notice{
+		if isOpen && u.Options.Store == unit.StoreUnstated && u.DesiredState != record.Inactive {
+			all = append(all, record.Notice{
 				Code:    code.UnitHasStore,
 				Subject: u.Name,
 				Text:    u.Name + " has no option Store, so root in a container on the network of the host can control all machines",

@@ -12,7 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // scrapeLimit is below the default timeout of Prometheus.
@@ -77,7 +78,7 @@ func (n *Node) collectRequests(ctx context.Context, metrics chan<- prometheus.Me
 }
 
 // collectAges reports each copy and backup. Its age is the time for which it has lacked a write, so idle data has 0.
-func collectAges(l *registry.Layout, gauge func(name, help string, value float64, _ prometheus.Labels)) {
+func collectAges(l *layout.Layout, gauge func(name, help string, value float64, _ prometheus.Labels)) {
 	age := func(lacks time.Time, exists bool) float64 {
 		if !exists {
 			return math.Inf(1)
@@ -86,7 +87,7 @@ func collectAges(l *registry.Layout, gauge func(name, help string, value float64
 		}
 		return max(0, time.Since(lacks).Seconds())
 	}
-	backup := func(b registry.Backup, labels prometheus.Labels) {
+	backup := func(b record.Backup, labels prometheus.Labels) {
 		gauge("strake_backup_age_seconds", "Time for which writes have been in no backup.", age(b.Lacks, !b.Time.IsZero()), labels)
 		gauge("strake_backup_test_age_seconds", "Time since the last test of a restore.", age(b.Tested, !b.Tested.IsZero()), labels)
 	}
@@ -107,7 +108,7 @@ func collectAges(l *registry.Layout, gauge func(name, help string, value float64
 	}
 	backup(l.Repository().Store, prometheus.Labels{"group": "store", "volume": ""})
 	for _, v := range l.Volumes() {
-		if l.Coverage(v) == registry.CoveredInPlace {
+		if l.Coverage(v) == layout.CoveredInPlace {
 			backup(v.Backup.Backup, prometheus.Labels{"group": "machine:" + v.Machine, "volume": v.Name})
 		}
 	}

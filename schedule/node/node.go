@@ -30,7 +30,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -62,7 +62,7 @@ type Node struct {
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 
 	// publicDatabases has the warnings of lookAtListeners. It is nil before the first look.
-	publicDatabases atomic.Pointer[[]registry.Notice]
+	publicDatabases atomic.Pointer[[]record.Notice]
 
 	keptSockets    dnsSockets    // owned by serveDNS
 	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed
@@ -164,7 +164,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
 	if n.cfg.Gateway != nil && slices.Contains(n.cfg.Gateway.Users, 0) {
-		m.Facts[registry.OpenStoreFact] = "yes"
+		m.Facts[record.OpenStoreFact] = "yes"
 	}
 	if n.cfg.Alert.isSet() {
 		m.Capabilities = map[string]bool{alert.Capability: true}

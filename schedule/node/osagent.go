@@ -27,7 +27,8 @@ import (
 	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // OSConfig configures [RunOSUpdates]. Settings is required.
@@ -182,7 +183,7 @@ type osHealth struct {
 // osBaseline is the content of osHealth.file. The next version reads it.
 type osBaseline struct {
 	Failing []Part
-	Units   registry.Baseline
+	Units   status.Baseline
 }
 
 func (h *osHealth) remember(ctx context.Context) error {
@@ -230,7 +231,7 @@ func (h *osHealth) check(ctx context.Context) error {
 		return err
 	}
 	machines, err := h.registry.Machines(ctx)
-	if err == nil && !self.Witness && !slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == self.ID }) {
+	if err == nil && !self.Witness && !slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == self.ID }) {
 		return errors.New("the machine sends no heartbeat")
 	}
 	return err
@@ -245,7 +246,7 @@ func (c *Client) canaryRank(ctx context.Context) (rank int, err error) {
 	}
 	if self.Witness {
 		rank += 4
-	} else if !slices.ContainsFunc(o.Units, func(u registry.UnitSummary) bool { return u.Machine == self.ID }) {
+	} else if !slices.ContainsFunc(o.Units, func(u status.UnitSummary) bool { return u.Machine == self.ID }) {
 		rank += 2
 	}
 	s, err := c.cluster.Status(ctx)

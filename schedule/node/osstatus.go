@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // maxImageAge is the age at which an image gets a warning. Debian fixes its kernel about once a month.
@@ -31,11 +31,11 @@ func (s Status) OSFindings() (problems, warnings []Problem) {
 	return splitFindings(s.judgeOS())
 }
 
-func (s Status) judgeOS() (all []registry.Notice) {
+func (s Status) judgeOS() (all []record.Notice) {
 	const log = "On that machine, see: journalctl -u update-engine"
-	names := map[registry.Notice][]string{} // machines with the same finding share a line
-	add := func(kind registry.FindingCode, m MachineStatus, text, advice string) {
-		n := registry.Notice{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
+	names := map[record.Notice][]string{} // machines with the same finding share a line
+	add := func(kind record.FindingCode, m MachineStatus, text, advice string) {
+		n := record.Notice{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
 		if names[n] == nil {
 			all = append(all, n)
 		}
@@ -61,7 +61,7 @@ func (s Status) judgeOS() (all []registry.Notice) {
 	}
 	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
 		if s.OS.Rollouts[channel].Paused {
-			all = append(all, registry.Notice{
+			all = append(all, record.Notice{
 				Code:    code.OSUpdatesPaused,
 				Subject: channel,
 				Text:    "the updates of the channel " + channel + " are paused",

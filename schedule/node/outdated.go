@@ -11,7 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // whyOutdated returns why the store may have had old states of a machine at some moment of a span, or "".
@@ -38,7 +38,7 @@ func (n *Node) findOutdated(ctx context.Context) (map[string]string, error) {
 	var mu sync.Mutex // guards found
 	var asking sync.WaitGroup
 	for _, m := range n.id.Machines() {
-		isRegistered := slices.ContainsFunc(registered, func(r registry.Machine) bool { return r.ID == m.ID })
+		isRegistered := slices.ContainsFunc(registered, func(r record.Machine) bool { return r.ID == m.ID })
 		if !isRegistered || m.ID == n.id.Self().ID {
 			continue
 		}
@@ -77,7 +77,7 @@ func (s Status) outdatedMachines() outdated.Machines {
 	return all
 }
 
-func (s Status) outdatedProblems() (all []registry.Notice) {
+func (s Status) outdatedProblems() (all []record.Notice) {
 	for _, m := range s.Machines {
 		if m.isCatchingUp() {
 			text := m.Name + " has not yet reported the current states of its units"

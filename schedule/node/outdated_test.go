@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/memory"
 )
@@ -27,7 +28,7 @@ func wantNoGreen(t testing.TB, n *node.Node, reason string) {
 	t.Helper()
 	ctx := limited(t)
 	c := n.Fleet()
-	want := registry.Verdict{Kind: registry.Unknown, Cause: registry.CauseOutdated, Reason: reason, Machine: "c"}
+	want := record.Verdict{Kind: record.Unknown, Cause: record.CauseOutdated, Reason: reason, Machine: "c"}
 	if got := must(c.Status(ctx)).Units["web.service"].Verdict; got != want {
 		t.Errorf("the API has the verdict %#v, want %#v", got, want)
 	}
@@ -44,7 +45,7 @@ func wantNoGreen(t testing.TB, n *node.Node, reason string) {
 			return deploy.Wait(ctx, c, []string{"web.service"}, deploy.WaitOptions{Grace: time.Millisecond})
 		},
 		"WaitForState": func(ctx context.Context) error {
-			_, err := deploy.WaitForState(ctx, c, "web.service", registry.Launched)
+			_, err := deploy.WaitForState(ctx, c, "web.service", record.Launched)
 			return err
 		},
 		"WaitForStop": func(ctx context.Context) error { return deploy.WaitForStop(ctx, c, "web.service") },

@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // addPortFacts adds what decides who reaches the ports of a container.
@@ -46,21 +46,21 @@ func (n *Node) addPortFacts(facts map[string]string) {
 }
 
 // publicPortWarnings names the published ports that the Internet reaches.
-func (s Status) publicPortWarnings() (all []registry.Notice) {
+func (s Status) publicPortWarnings() (all []record.Notice) {
 	for _, u := range s.Fleet.Units {
-		if u.DesiredState != registry.Launched || u.Profile.Ports == nil {
+		if u.DesiredState != record.Launched || u.Profile.Ports == nil {
 			continue
 		}
-		machines := slices.DeleteFunc(slices.Clone(s.Fleet.Machines), func(m registry.Machine) bool {
-			return !slices.ContainsFunc(u.States, func(state registry.UnitState) bool { return state.Machine == m.ID })
+		machines := slices.DeleteFunc(slices.Clone(s.Fleet.Machines), func(m record.Machine) bool {
+			return !slices.ContainsFunc(u.States, func(state record.UnitState) bool { return state.Machine == m.ID })
 		})
 		// A machine may have got its public address after the start of the unit.
-		areKept := !slices.ContainsFunc(machines, func(m registry.Machine) bool {
-			isOpen := func(state registry.UnitState) bool { return state.Machine == m.ID && !state.State.KeepsPortsPrivate }
-			return traffic.HasPublic([]registry.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
+		areKept := !slices.ContainsFunc(machines, func(m record.Machine) bool {
+			isOpen := func(state record.UnitState) bool { return state.Machine == m.ID && !state.State.KeepsPortsPrivate }
+			return traffic.HasPublic([]record.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
 		})
 		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
-			all = append(all, registry.Notice{
+			all = append(all, record.Notice{
 				Code:    code.PortPublic,
 				Subject: u.Name,
 				Text:    fmt.Sprintf("%s publishes %s on the public address %s", u.Name, p, p.Addr),
@@ -75,7 +75,7 @@ func (s Status) publicPortWarnings() (all []registry.Notice) {
 // The cluster cannot close such a port, because the program or the command of the unit opens it.
 func (n *Node) lookAtListeners(ctx context.Context) error {
 	self := n.id.Self()
-	machine := registry.Machine{PublicIP: self.Addr, Facts: map[string]string{}}
+	machine := record.Machine{PublicIP: self.Addr, Facts: map[string]string{}}
 	n.addPortFacts(machine.Facts)
 	var addresses []netip.AddrPort
 	inodes := map[netip.AddrPort]uint32{}
@@ -92,10 +92,10 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 		}
 		return n.inspectListener(ctx, inodes[at], netip.AddrPortFrom(public, at.Port()))
 	})
-	var all []registry.Notice
+	var all []record.Notice
 	for _, u := range units {
 		if p, isPublic := found[u.Name]; isPublic {
-			all = append(all, registry.Notice{
+			all = append(all, record.Notice{
 				Code:    code.PortPublic,
 				Subject: u.Name,
 				Machine: self.Name,
@@ -109,7 +109,7 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 }
 
 // publicDatabaseWarnings returns the result of the last look. A report must not wait for systemd or Docker.
-func (n *Node) publicDatabaseWarnings() []registry.Notice {
+func (n *Node) publicDatabaseWarnings() []record.Notice {
 	if all := n.publicDatabases.Load(); all != nil {
 		return *all
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/maintenance"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func (n *Node) coordinateReboots(ctx context.Context) error {
@@ -124,7 +124,7 @@ func rebootGroups(ctx context.Context, store kv.Store) (all []page.RebootGroup, 
 	return all, err
 }
 
-func (s Status) rebootProblems() []registry.Notice {
+func (s Status) rebootProblems() []record.Notice {
 	if s.Halt == nil {
 		return nil
 	}
@@ -137,7 +137,7 @@ func (s Status) rebootProblems() []registry.Notice {
 	if !halt.Time.IsZero() {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
-	return []registry.Notice{{
+	return []record.Notice{{
 		Code:    code.RebootsHalted,
 		Text:    what + ": " + halt.String(),
 		Advice:  cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume"),
@@ -145,7 +145,7 @@ func (s Status) rebootProblems() []registry.Notice {
 	}}
 }
 
-func (s Status) rebootWarnings() []registry.Notice {
+func (s Status) rebootWarnings() []record.Notice {
 	var names []string
 	for _, m := range s.Machines {
 		if m.NoUpdateSource {
@@ -155,7 +155,7 @@ func (s Status) rebootWarnings() []registry.Notice {
 	if names == nil {
 		return nil
 	}
-	return []registry.Notice{{
+	return []record.Notice{{
 		Code:   code.RebootNoSource,
 		Text:   "no known program asks for a reboot after an update on " + strings.Join(names, ", "),
 		Advice: "Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",

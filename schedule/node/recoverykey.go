@@ -9,7 +9,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // ErrKeyNotFetched means that no user has the key that opens the backups. Call [Client.WriteRecoveryKey], and retry.
@@ -27,7 +27,7 @@ func (c *Client) WriteRecoveryKey(ctx context.Context, w io.Writer) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyNoteLimit)
 	defer cancel()
-	if err := c.registry.UpdateRepository(ctx, func(r *registry.Repository) { r.KeyFetched = true }); err != nil {
+	if err := c.registry.UpdateRepository(ctx, func(r *record.Repository) { r.KeyFetched = true }); err != nil {
 		c.cfg.Progress("The key is complete, but the cluster cannot note that you have it: " + err.Error())
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -34,12 +35,12 @@ func TestBackupsWaitForTheRecoveryKey(t *testing.T) {
 
 		wantWarning := func(n *node.Node, want bool, when string) {
 			t.Helper()
-			check(registry.New(n.Store(), registry.Config{}).UpdateRepository(limited(t), func(r *registry.Repository) {
+			check(registry.New(n.Store(), registry.Config{}).UpdateRepository(limited(t), func(r *record.Repository) {
 				r.Address = address // as an earlier release has turned them on
 				r.Paused = false
 			}))
 			notices := must(n.Status(limited(t))).Fleet.Notices
-			if got := slices.ContainsFunc(notices, func(n registry.Notice) bool { return n.Code == code.BackupNoKey }); got != want {
+			if got := slices.ContainsFunc(notices, func(n record.Notice) bool { return n.Code == code.BackupNoKey }); got != want {
 				t.Errorf("%s: got %v, want the warning: %v", when, notices, want)
 			}
 		}

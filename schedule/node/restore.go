@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -196,7 +197,7 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		if err := errors.Join(noteLastBackups(ctx, open(store), history), noteBackupsInPlace(ctx, open(store), history)); err != nil {
 			return err
 		}
-		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
+		return open(store).UpdateRepository(ctx, func(r *record.Repository) {
 			parent := r.History
 			parent.End = time.Now().UTC()
 			copies.EndHistory(&parent, history)
@@ -227,7 +228,7 @@ func noteLastBackups(ctx context.Context, reg *registry.Registry, history []rest
 		if missing != nil {
 			continue
 		}
-		err = errors.Join(err, reg.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
+		err = errors.Join(err, reg.UpdateVolumeGroup(ctx, g.ID, func(g *record.VolumeGroup) error {
 			transition.BackupFound(g, last.Origin(), last.Time.UTC())
 			return nil
 		}))
@@ -243,7 +244,7 @@ func noteBackupsInPlace(ctx context.Context, reg *registry.Registry, history []r
 		if missing != nil {
 			continue
 		}
-		err = errors.Join(err, reg.UpdateInPlaceBackup(ctx, v.Name, v.Machine, func(b *registry.InPlaceBackup) {
+		err = errors.Join(err, reg.UpdateInPlaceBackup(ctx, v.Name, v.Machine, func(b *record.InPlaceBackup) {
 			transition.FoundInPlace(b, last.ID, last.Time.UTC())
 		}))
 	}
@@ -274,13 +275,13 @@ func (c *Config) findRunning(ctx context.Context, old []trust.Machine) []string 
 func (n *Node) pauseData(ctx context.Context, entry []byte) error {
 	groups, err := n.registry.VolumeGroups(ctx)
 	for _, g := range groups {
-		err = errors.Join(err, n.registry.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
+		err = errors.Join(err, n.registry.UpdateVolumeGroup(ctx, g.ID, func(g *record.VolumeGroup) error {
 			transition.ClusterRestored(g)
 			return nil
 		}))
 	}
 	if settings := (restic.Repository{}); json.Unmarshal(entry, &settings) == nil && settings.Address != "" {
-		err = errors.Join(err, n.useRepository(ctx, settings, registry.Repository{Paused: true}))
+		err = errors.Join(err, n.useRepository(ctx, settings, record.Repository{Paused: true}))
 	} else {
 		err = errors.Join(err, n.registry.UpdateRepository(ctx, pauseBackups))
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func TestARestoreChoosesAHistoryOnlyWithoutDoubt(t *testing.T) {
@@ -76,7 +76,7 @@ func restoreAs(t testing.TB, cfg node.Config, old *node.Node, isDrill bool) *nod
 	return start(t, cfg, nil)
 }
 
-func historyOf(t testing.TB, n *node.Node) registry.BackupHistory {
+func historyOf(t testing.TB, n *node.Node) record.BackupHistory {
 	return must(n.Status(t.Context())).Fleet.Layout.Repository().History
 }
 

@@ -12,16 +12,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/kv/cluster"
-
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The requests that a Client sends to a Node.
@@ -105,7 +104,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 }
 
 // ownWarnings returns the warnings that only this machine can find.
-func (n *Node) ownWarnings() []registry.Notice {
+func (n *Node) ownWarnings() []record.Notice {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
 	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())

@@ -18,9 +18,10 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -47,13 +48,13 @@ type TrafficReport struct {
 
 // ServiceStatus is the state of a frontend.
 type ServiceStatus struct {
-	registry.Service
+	record.Service
 	// Holders are the names of the machines that have its floating address. There should be one.
 	Holders []string
 	// Certificate is set for a Host.
 	Certificate *ingress.Certificate
 
-	problems, warnings []registry.Notice
+	problems, warnings []record.Notice
 	isHeld             bool
 }
 
@@ -85,7 +86,7 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 
 // https returns nil while HTTPS is off.
 func (s Status) https() *router.ACME {
-	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == IngressUnit })
+	i := slices.IndexFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return u.Name == IngressUnit })
 	if i < 0 {
 		return nil
 	}
@@ -116,7 +117,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 }
 
 // judgeServices completes s.Services with the reports of the machines, and returns all findings.
-func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
+func (s Status) judgeServices(now time.Time) (all []record.Notice) {
 	faults := s.wayFaults()
 	for i := range s.Services {
 		service := &s.Services[i]
@@ -147,7 +148,7 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 		if m.Traffic == nil || m.Traffic.Proxy == "" {
 			continue
 		}
-		isReported := m.Conditions[registry.CannotServe] == m.Traffic.Proxy
+		isReported := m.Conditions[record.CannotServe] == m.Traffic.Proxy
 		if !isReported {
 			text := fmt.Sprintf("HTTPS on %s: %s", m.Name, m.Traffic.Proxy)
 			all = append(all, machineProblem(code.ProxyFailed, m.Name, text, "See: fleetctl status "+IngressUnit))
@@ -156,17 +157,17 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 	return slices.Concat(all, s.leaseWarnings(), solewriter.Findings(s.Fleet.Units))
 }
 
-func (s *ServiceStatus) fail(kind registry.FindingCode, text, advice string) {
-	s.problems = append(s.problems, registry.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
+func (s *ServiceStatus) fail(kind record.FindingCode, text, advice string) {
+	s.problems = append(s.problems, record.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
 }
 
 // failName is like fail, for a problem that all paths of a name share.
-func (s *ServiceStatus) failName(kind registry.FindingCode, text, advice string) {
-	s.problems = append(s.problems, registry.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice, Problem: true})
+func (s *ServiceStatus) failName(kind record.FindingCode, text, advice string) {
+	s.problems = append(s.problems, record.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice, Problem: true})
 }
 
-func (s *ServiceStatus) warn(kind registry.FindingCode, text, advice string) {
-	s.warnings = append(s.warnings, registry.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice})
+func (s *ServiceStatus) warn(kind record.FindingCode, text, advice string) {
+	s.warnings = append(s.warnings, record.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice})
 }
 
 func (s *ServiceStatus) nameURL() string { return unit.Frontend{Host: s.Host}.String() }
@@ -186,7 +187,7 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 			service.fail(code.ServiceNoBackend, text, "See: fleetctl list-units")
 			return
 		case reason != "":
-			service.problems = append(service.problems, registry.Notice{
+			service.problems = append(service.problems, record.Notice{
 				Code:    code.ServiceFailed,
 				Subject: service.String(),
 				Machine: m.Name,
@@ -199,7 +200,7 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 }
 
 // isHeld reports whether a proxy holds the requests of a service.
-func (s Status) isHeld(service registry.Service) bool {
+func (s Status) isHeld(service record.Service) bool {
 	return slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
 		if m.Traffic == nil {
 			return false
@@ -221,8 +222,8 @@ func (s Status) judgeAddress(service *ServiceStatus) {
 			cause = cmp.Or(cause, fmt.Sprintf(": %s reports: %s", m.Name, text))
 		}
 	}
-	fail := func(kind registry.FindingCode, text, advice string) {
-		service.problems = append(service.problems, registry.Notice{Code: kind, Subject: addr.String(), Text: text, Advice: advice, Problem: true})
+	fail := func(kind record.FindingCode, text, advice string) {
+		service.problems = append(service.problems, record.Notice{Code: kind, Subject: addr.String(), Text: text, Advice: advice, Problem: true})
 	}
 	switch {
 	case len(service.Holders) > 1:
@@ -246,7 +247,7 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	isOrdered := !c.Own || c.Problem != ""                                    // an expired certificate of another name does not hold an order back
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
-	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):
+	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return router.IsProxy(u.Unit) }):
 		service.fail(code.HTTPSOff, service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
 		service.fail(code.HTTPSOff, service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
@@ -280,10 +281,10 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 }
 
 // leaseWarnings warns if the loss of any machine stops the units with AtMostOnce=.
-func (s Status) leaseWarnings() (all []registry.Notice) {
+func (s Status) leaseWarnings() (all []record.Notice) {
 	for _, u := range s.Fleet.Units {
-		if u.Options.AtMostOnce > 0 && u.DesiredState == registry.Launched && len(s.Machines) > 1 && len(s.Store.Members) < 3 {
-			all = append(all, registry.Notice{
+		if u.Options.AtMostOnce > 0 && u.DesiredState == record.Launched && len(s.Machines) > 1 && len(s.Store.Members) < 3 {
+			all = append(all, record.Notice{
 				Code:    code.LeaseFragile,
 				Subject: u.Name,
 				Text:    u.Name + " has AtMostOnce=, so it stops when the store loses a member",

@@ -15,7 +15,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
@@ -82,8 +83,8 @@ type reportWithSites struct {
 
 // Answers reports whether clients get answers: the service has a backend, and no problem except of its certificate.
 func (s ServiceStatus) Answers() bool {
-	ofCertificate := []registry.FindingCode{code.CertificateMissing, code.CertificateInvalid, code.CertificateRefused, code.CertificateEnds}
-	isFault := func(n registry.Notice) bool { return !slices.Contains(ofCertificate, n.Code) }
+	ofCertificate := []record.FindingCode{code.CertificateMissing, code.CertificateInvalid, code.CertificateRefused, code.CertificateEnds}
+	isFault := func(n record.Notice) bool { return !slices.Contains(ofCertificate, n.Code) }
 	hasTarget := s.Backends != nil || s.Redirect != "" || s.isHeld
 	return hasTarget && !slices.ContainsFunc(s.problems, isFault)
 }
@@ -103,8 +104,8 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 	for _, m := range s.Machines {
 		reports = append(reports, m.sites.Sites[service.String()])
 	}
-	isUpdated := slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return isFreshFromRollout(u, now) })
-	isUpdating := slices.ContainsFunc(units, registry.UnitSummary.RollingOut) // a long rollout always has a fresh unit
+	isUpdated := slices.ContainsFunc(units, func(u status.UnitSummary) bool { return isFreshFromRollout(u, now) })
+	isUpdating := slices.ContainsFunc(units, status.UnitSummary.RollingOut) // a long rollout always has a fresh unit
 	v := sitecheck.Judge(reports, isUpdated && !isUpdating)
 	isWildcard := strings.HasPrefix(service.Host, "*")
 	if isWildcard && v.Reason == sitecheck.RootErrs && v.Visits.HasWorked { // it may only lack the name of the probe
@@ -116,7 +117,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 		name = v.Failed[0].Unit
 	}
 	advice := siteAdvice(name, units)
-	kind := registry.FindingCode(code.SiteFailing)
+	kind := record.FindingCode(code.SiteFailing)
 	var text string
 	switch v.Reason {
 	case sitecheck.Answers:
@@ -143,7 +144,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 
 // noteStart adds the notice for a site that is not known to answer or to fail. A deploy waits for its end.
 func (s *ServiceStatus) noteStart() {
-	s.warnings = append(s.warnings, registry.Notice{
+	s.warnings = append(s.warnings, record.Notice{
 		Code:    code.SiteStarting,
 		Subject: s.String(),
 		Text:    s.String() + " has not answered yet",
@@ -152,12 +153,12 @@ func (s *ServiceStatus) noteStart() {
 }
 
 // siteAdvice returns the next step for a site that the named unit serves. A unit behind it that is down comes first.
-func siteAdvice(name string, behind []registry.UnitSummary) string {
+func siteAdvice(name string, behind []status.UnitSummary) string {
 	for _, u := range behind {
 		isNoCause := u.Profile.Job || unit.Name(u.Name).Prefix() == unit.Name(name).Prefix()
 		switch {
 		case isNoCause:
-		case u.Verdict.Kind == registry.Stopped:
+		case u.Verdict.Kind == record.Stopped:
 			return fmt.Sprintf("%[1]s is stopped. If the site needs it, run: fleetctl start %[1]s\n  Or see: fleetctl journal %s", u.Name, name)
 		case u.Problem != "":
 			return fmt.Sprintf("%[1]s does not work. See: fleetctl journal %[1]s, and fleetctl journal %s", u.Name, name)
@@ -167,8 +168,8 @@ func siteAdvice(name string, behind []registry.UnitSummary) string {
 }
 
 // unitsBehind returns the unit of a backend, and the others of its group and its application.
-func (s Status) unitsBehind(b registry.Backend) (all []registry.UnitSummary) {
-	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == b.Unit })
+func (s Status) unitsBehind(b record.Backend) (all []status.UnitSummary) {
+	i := slices.IndexFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return u.Name == b.Unit })
 	if i < 0 {
 		return nil
 	}
@@ -184,8 +185,8 @@ func (s Status) unitsBehind(b registry.Backend) (all []registry.UnitSummary) {
 }
 
 // isFreshFromRollout reports whether a service has just started, and a rollout or its rollback may be the reason.
-func isFreshFromRollout(u registry.UnitSummary, now time.Time) bool {
-	isFirstRun := u.Verdict.Kind == registry.Working && u.Verdict.Restarts == 0 && !u.Profile.Job
+func isFreshFromRollout(u status.UnitSummary, now time.Time) bool {
+	isFirstRun := u.Verdict.Kind == record.Working && u.Verdict.Restarts == 0 && !u.Profile.Job
 	return u.Rollout != nil && isFirstRun && now.Sub(u.Verdict.Since).Abs() < sitecheck.Window
 }
 
@@ -234,7 +235,7 @@ func (s Status) shouldServe(w sitecheck.Way) bool {
 // judgeWays adds the problems of the ways to a site. All sites share those that do not depend on the name.
 func (s Status) judgeWays(service *ServiceStatus, faults []wayFault) {
 	for _, f := range faults {
-		n := registry.Notice{Code: code.SiteUnreachable, Subject: f.Addr.String(), Problem: true}
+		n := record.Notice{Code: code.SiteUnreachable, Subject: f.Addr.String(), Problem: true}
 		way := "the floating address " + f.Addr.String()
 		if f.Machine != "" {
 			n.Machine = s.Fleet.MachineName(f.Machine)

@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -75,7 +77,7 @@ func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
 		if c.change != nil {
 			c.change(&s)
 		}
-		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []registry.Backend{{}}}}
+		service := ServiceStatus{Service: record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []record.Backend{{}}}}
 		s.judgeWays(&service, s.wayFaults())
 		var texts []string
 		for _, n := range service.problems {
@@ -91,39 +93,39 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 	now := time.Now()
 	const text = "https://shop.test does not answer: 9 of its last 9 requests have ended with a status 5xx, or still wait. "
 	for name, c := range map[string]struct {
-		db   registry.UnitSummary
+		db   status.UnitSummary
 		want string
 	}{
 		"it works": {
-			registry.UnitSummary{Verdict: registry.Verdict{Kind: registry.Working, Since: now}},
+			status.UnitSummary{Verdict: record.Verdict{Kind: record.Working, Since: now}},
 			text + "See: fleetctl journal web.service, and",
 		},
 		"it is stopped": {
-			registry.UnitSummary{Verdict: registry.Verdict{Kind: registry.Stopped}},
+			status.UnitSummary{Verdict: record.Verdict{Kind: record.Stopped}},
 			text + "db.service is stopped. If the site needs it, run: fleetctl start db.service\n  Or see: fleetctl journal web.service\n",
 		},
 		"it fails": {
-			registry.UnitSummary{Problem: "has failed"},
+			status.UnitSummary{Problem: "has failed"},
 			text + "db.service does not work. See: fleetctl journal db.service, and fleetctl journal web.service\n",
 		},
 		"it is back from a failed rollout": {
-			registry.UnitSummary{
-				Unit:    registry.Unit{Rollout: &registry.Rollout{State: registry.RolloutFailed, New: unit.Hash{1}}},
-				Verdict: registry.Verdict{Kind: registry.Working, Since: now.Add(-10 * time.Second)},
+			status.UnitSummary{
+				Unit:    record.Unit{Rollout: &record.Rollout{State: record.RolloutFailed, New: unit.Hash{1}}},
+				Verdict: record.Verdict{Kind: record.Working, Since: now.Add(-10 * time.Second)},
 			},
 			"",
 		},
 	} {
 		c.db.Name = "db.service"
 		c.db.Application = "shop"
-		web := registry.UnitSummary{Unit: registry.Unit{Name: "web.service", Application: "shop"}}
+		web := status.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
 		seen := map[string]sitecheck.SiteReport{"https://shop.test": {Visits: sitecheck.Visits{Requests: 9, Errors: 9}}}
 		s := Status{
-			Fleet:    registry.Overview{Units: []registry.UnitSummary{c.db, web}, Layout: new(registry.Layout)},
+			Fleet:    status.Overview{Units: []status.UnitSummary{c.db, web}, Layout: new(layout.Layout)},
 			Machines: []MachineStatus{{Report: Report{sites: sitecheck.Report{Sites: seen}}}},
 		}
-		backends := []registry.Backend{{Unit: web.Name}}
-		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: backends}}
+		backends := []record.Backend{{Unit: web.Name}}
+		service := ServiceStatus{Service: record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: backends}}
 		s.judgeSite(&service, now)
 		got := ""
 		for _, n := range service.problems {
@@ -136,15 +138,15 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 }
 
 // siteFindings returns the codes for a site of web.service, whose application has one more unit.
-func siteFindings(other registry.UnitSummary, seen sitecheck.SiteReport, isHeld bool) string {
+func siteFindings(other status.UnitSummary, seen sitecheck.SiteReport, isHeld bool) string {
 	other.Application = "shop"
-	web := registry.UnitSummary{Unit: registry.Unit{Name: "web.service", Application: "shop"}}
+	web := status.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
 	report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://shop.test": seen}}
 	s := Status{
-		Fleet:    registry.Overview{Units: []registry.UnitSummary{other, web}, Layout: new(registry.Layout)},
+		Fleet:    status.Overview{Units: []status.UnitSummary{other, web}, Layout: new(layout.Layout)},
 		Machines: []MachineStatus{{Report: Report{sites: report}}},
 	}
-	site := registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []registry.Backend{{Unit: web.Name}}}
+	site := record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []record.Backend{{Unit: web.Name}}}
 	service := ServiceStatus{Service: site, isHeld: isHeld}
 	s.judgeSite(&service, time.Now())
 	var found []string
@@ -169,7 +171,7 @@ func TestAWildcardMayRefuseTheNameOfTheProbe(t *testing.T) {
 		seen.RootHasWorked = rootHasWorked
 		report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://*.shop.test": seen}}
 		s := Status{Machines: []MachineStatus{{Report: Report{sites: report}}}}
-		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "*.shop.test"}, Backends: []registry.Backend{{}}}}
+		service := ServiceStatus{Service: record.Service{Frontend: unit.Frontend{Host: "*.shop.test"}, Backends: []record.Backend{{}}}}
 		s.judgeSite(&service, time.Now())
 		if service.Answers() == rootHasWorked {
 			t.Errorf("the probe has worked before: %v; got the problems %v, want one only then", rootHasWorked, service.problems)
@@ -192,7 +194,7 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 		"an API":                  {seen: rootWith(401)},
 		"an earlier version":      {},
 	} {
-		if got := siteFindings(registry.UnitSummary{}, c.seen, c.isHeld); got != c.want {
+		if got := siteFindings(status.UnitSummary{}, c.seen, c.isHeld); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
@@ -200,15 +202,15 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 
 func TestPlannedWorkOnAnotherUnitHidesNoFailingSite(t *testing.T) {
 	const want = "site-failing https://shop.test true"
-	fresh := registry.Verdict{Kind: registry.Working, Since: time.Now()}
+	fresh := record.Verdict{Kind: record.Working, Since: time.Now()}
 	failingVisits := rootWith(404)
 	failingVisits.Visits = sitecheck.Visits{Requests: 9, Errors: 9}
-	for work, worker := range map[string]registry.Unit{
-		"rollout": {Name: "worker.service", Rollout: &registry.Rollout{State: registry.RolloutUpdating}},
-		"move":    {Name: "worker.service", Move: &registry.Move{Phase: registry.MoveStarting}},
+	for work, worker := range map[string]record.Unit{
+		"rollout": {Name: "worker.service", Rollout: &record.Rollout{State: record.RolloutUpdating}},
+		"move":    {Name: "worker.service", Move: &record.Move{Phase: record.MoveStarting}},
 	} {
 		for source, seen := range map[string]sitecheck.SiteReport{"root": rootWith(502), "visits": failingVisits} {
-			if got := siteFindings(registry.UnitSummary{Unit: worker, Verdict: fresh}, seen, false); got != want {
+			if got := siteFindings(status.UnitSummary{Unit: worker, Verdict: fresh}, seen, false); got != want {
 				t.Errorf("failing %s during a %s: got %q, want %q", source, work, got, want)
 			}
 		}

@@ -28,8 +28,9 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Status is the state of the cluster, as one machine sees it. Its texts can contain control characters.
@@ -44,7 +45,7 @@ type Status struct {
 	StoreErr error
 	Store    cluster.Status
 	Level    cluster.Level
-	Fleet    registry.Overview
+	Fleet    status.Overview
 	Halt     *reboot.Halt    // nil unless reboots are halted
 	OS       rollout.Cluster // of the machines that run the image
 	Services []ServiceStatus
@@ -52,7 +53,7 @@ type Status struct {
 	alerts        *alert.Stored    // nil without this setting
 	httpsSettings *router.Settings // nil without router.SettingsSecret
 	reboots       []page.RebootGroup
-	volumes       []registry.Volume
+	volumes       []record.Volume
 	self          trust.Machine
 	localAddr     netip.Addr // see Config.localAddr
 	addressGone   bool       // localAddr is no address of this host
@@ -96,8 +97,8 @@ type Report struct {
 	// V3 is nil on a spare. Its alarms are not in Failures, either.
 	V3 *mvcc.Status `json:",omitempty"`
 	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
-	Conditions registry.Conditions `json:",omitempty"`
-	Warnings   []Problem           `json:",omitempty"`
+	Conditions record.Conditions `json:",omitempty"`
+	Warnings   []Problem         `json:",omitempty"`
 	// StoreDamage is the reason why the member cannot run with its data, see [cluster.Node.Damaged].
 	StoreDamage string `json:",omitempty"`
 	// Integrity is zero on a spare.
@@ -206,14 +207,14 @@ func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Stat
 }
 
 func (s Status) state(m MachineStatus) string {
-	i := slices.IndexFunc(s.Fleet.Machines, func(r registry.Machine) bool { return r.ID == m.ID })
+	i := slices.IndexFunc(s.Fleet.Machines, func(r record.Machine) bool { return r.ID == m.ID })
 	switch {
 	case slices.ContainsFunc(s.reboots, func(g page.RebootGroup) bool { return slices.Contains(g.Holders, m.ID) }):
 		return "rebooting"
 	case m.Err != nil:
 		return "unreachable"
 	case i >= 0 && s.Fleet.Machines[i].State != schedule.Open:
-		return registry.FormatMachineState(s.Fleet.Machines[i].State)
+		return record.FormatMachineState(s.Fleet.Machines[i].State)
 	}
 	return "up"
 }
@@ -232,7 +233,7 @@ func (s Status) role(m MachineStatus) string {
 	return "member"
 }
 
-func (s Status) machineProblems() (all []registry.Notice) {
+func (s Status) machineProblems() (all []record.Notice) {
 	if s.StoreErr != nil {
 		all = append(all, s.storeProblem())
 	}
@@ -245,17 +246,17 @@ func (s Status) machineProblems() (all []registry.Notice) {
 			text := fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current)
 			all = append(all, machineProblem(code.VersionTooOld, m.Name, text, "Run: strake upgrade --only "+m.Name))
 		}
-		isExplained := func(n registry.Notice) bool { return s.explainsFailure(m, n) }
+		isExplained := func(n record.Notice) bool { return s.explainsFailure(m, n) }
 		all = append(all, slices.DeleteFunc(m.failures(), isExplained)...)
 	}
 	return append(all, s.outdatedProblems()...)
 }
 
 // storeProblem advises a recovery only if no machine in reach has a quorum, and some machine is silent.
-func (s Status) storeProblem() registry.Notice {
+func (s Status) storeProblem() record.Notice {
 	for _, m := range s.Machines {
 		if m.Err == nil && m.Failures[partStore] == "" {
-			return registry.Notice{
+			return record.Notice{
 				Code:    code.StoreUnreachable,
 				Text:    fmt.Sprintf("%s reaches the store, but this command does not: %v", m.Name, s.StoreErr),
 				Advice:  "Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
@@ -270,7 +271,7 @@ func (s Status) storeProblem() registry.Notice {
 	case slices.ContainsFunc(s.Machines, MachineStatus.isDamaged):
 		advice = "Too few members have good data. To go on with the best data that is left, run: strake recover"
 	}
-	return registry.Notice{
+	return record.Notice{
 		Code:    code.NoQuorum,
 		Text:    "this machine reaches no quorum of the store, so only units that are bound to it can start here",
 		Advice:  advice,
@@ -284,7 +285,7 @@ func (m MachineStatus) Problems() (all []Problem) {
 	return all
 }
 
-func (m MachineStatus) failures() (all []registry.Notice) {
+func (m MachineStatus) failures() (all []record.Notice) {
 	advice := map[Part]string{}
 	for _, p := range new(Config).parts() {
 		advice[p.name] = p.advice
@@ -294,7 +295,7 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 		if p == partFirewall || p == partPacketSize {
 			reason, advice[p], _ = strings.Cut(reason, "\n")
 		}
-		all = append(all, registry.Notice{
+		all = append(all, record.Notice{
 			Code:    code.PartFailed,
 			Subject: string(p),
 			Machine: m.Name,
@@ -310,7 +311,7 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 	return all
 }
 
-func (s Status) upgradeWarnings() (all []registry.Notice) {
+func (s Status) upgradeWarnings() (all []record.Notice) {
 	for _, m := range s.Machines {
 		if m.RolledBack != "" && !m.Switching {
 			text := fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack)

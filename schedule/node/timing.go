@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The timing of a cluster is the time after which a silent machine counts as lost. The other timers between the
@@ -133,7 +133,7 @@ func (s Status) checkFollows(timing time.Duration) error {
 		return fmt.Errorf("the store does not answer: %w", s.StoreErr)
 	}
 	for _, m := range s.Machines {
-		i := slices.IndexFunc(s.Fleet.Machines, func(r registry.Machine) bool { return r.ID == m.ID })
+		i := slices.IndexFunc(s.Fleet.Machines, func(r record.Machine) bool { return r.ID == m.ID })
 		switch {
 		case m.Err != nil, m.Failures[partStore] != "", m.Timers == Timers{}:
 		case m.Timers.Timing != timing:
@@ -178,7 +178,7 @@ func (n *Node) followTiming(ctx context.Context) error {
 }
 
 // timingWarnings names what is too short for a raised timing.
-func (s Status) timingWarnings() (all []registry.Notice) {
+func (s Status) timingWarnings() (all []record.Notice) {
 	if s.Timing <= DefaultTiming {
 		return nil
 	}
@@ -196,8 +196,8 @@ func (s Status) timingWarnings() (all []registry.Notice) {
 	// The machine must renew a lease 8 s before its end, and an election can take three timeouts.
 	shortestLease := (3*want.ElectionTimeout + 8*time.Second + time.Second - 1).Truncate(time.Second)
 	for _, u := range s.Fleet.Units {
-		if lease := u.Options.AtMostOnce; lease > 0 && lease < shortestLease && u.DesiredState == registry.Launched {
-			all = append(all, registry.Notice{
+		if lease := u.Options.AtMostOnce; lease > 0 && lease < shortestLease && u.DesiredState == record.Launched {
+			all = append(all, record.Notice{
 				Code:    code.LeaseTooShort,
 				Subject: u.Name,
 				Text:    fmt.Sprintf("%s has a lease of %v, so an election in the store can stop it at the timing of %v", u.Name, lease, s.Timing),

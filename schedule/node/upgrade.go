@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Program is the program that runs a node. It knows how it is installed.
@@ -39,7 +39,7 @@ func (c *Client) CheckDowngrade(ctx context.Context, maxLevel int) error {
 		return nil
 	}
 	s, err := c.Status(ctx)
-	isHere := func(s registry.UnitState) bool { return s.Machine == c.id.Self().ID }
+	isHere := func(s record.UnitState) bool { return s.Machine == c.id.Self().ID }
 	for _, u := range s.Fleet.Units {
 		for _, v := range u.Profile.Volumes {
 			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isHere) {

@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +18,7 @@ type Assignment map[string]AssignedUnit
 
 // AssignedUnit is a unit that its agent has prepared: the records of its volumes name the machine.
 type AssignedUnit struct {
-	Unit    Unit
+	Unit    record.Unit
 	Secrets map[string][]byte
 	Images  unit.Images
 	// Bound is true if no other machine can take the unit while its machine is away.
@@ -26,9 +28,9 @@ type AssignedUnit struct {
 }
 
 // Bind sets the field Bound of all units.
-func (a Assignment) Bind(machine Machine) {
-	var units []Unit
-	var volumes []Volume
+func (a Assignment) Bind(machine record.Machine) {
+	var units []record.Unit
+	var volumes []record.Volume
 	for _, name := range slices.Sorted(maps.Keys(a)) {
 		u := a[name].Unit
 		if m := u.Move; m != nil && m.From != machine.ID && !u.Global() { // the engine ends a trial without this machine
@@ -37,12 +39,12 @@ func (a Assignment) Bind(machine Machine) {
 		units = append(units, u)
 		for _, v := range u.Profile.Volumes {
 			if !v.ReadOnly {
-				user := VolumeUser{Unit: name, Source: v.Source, Free: u.Global() || u.Profile.Unpinned}
-				volumes = append(volumes, Volume{Name: v.Name, Machine: machine.ID, Users: []VolumeUser{user}})
+				user := record.VolumeUser{Unit: name, Source: v.Source, Free: u.Global() || u.Profile.Unpinned}
+				volumes = append(volumes, record.Volume{Name: v.Name, Machine: machine.ID, Users: []record.VolumeUser{user}})
 			}
 		}
 	}
-	layout, bound := NewLayout(units, []Machine{machine}, volumes), map[string]bool{}
+	layout, bound := layout.New(units, []record.Machine{machine}, volumes), map[string]bool{}
 	for before := -1; len(bound) > before; {
 		before = len(bound)
 		for _, u := range units {
@@ -61,7 +63,7 @@ func (a Assignment) Bind(machine Machine) {
 // assignedValue is the stored form of an AssignedUnit.
 type assignedValue struct {
 	File         []byte            `json:"file"`
-	DesiredState State             `json:"desiredState"`
+	DesiredState record.State      `json:"desiredState"`
 	Created      uint64            `json:"created"`
 	Ports        []uint16          `json:"ports,omitempty"`
 	Secrets      map[string][]byte `json:"secrets,omitempty"`
@@ -71,7 +73,7 @@ type assignedValue struct {
 	Services     bool              `json:"services,omitempty"` // see unitObject
 	Copies       bool              `json:"copies,omitempty"`   // likewise
 	State        bool              `json:"state,omitempty"`    // see stored.Provenance
-	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes, or of a Compose service
+	Run          record.JobRun     `json:"run,omitzero"`       // the success of a job with Once=yes, or of a Compose service
 }
 
 // An encoded Assignment is assignmentHeader and a JSON object. With a Config.SecretKey the object is
@@ -93,7 +95,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
-		if run := u.RunOf(u.Hash); (u.Options.Once || u.Profile.Compose.MayEnd) && run.Result == JobSucceeded {
+		if run := u.RunOf(u.Hash); (u.Options.Once || u.Profile.Compose.MayEnd) && run.Result == record.JobSucceeded {
 			v.Run = run
 		}
 		values[name] = v
@@ -124,7 +126,7 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 	}
 	a := Assignment{}
 	for name, v := range values {
-		u := Unit{Name: name, DesiredState: v.DesiredState, Created: v.Created, Ports: v.Ports, Runs: []JobRun{v.Run}}
+		u := record.Unit{Name: name, DesiredState: v.DesiredState, Created: v.Created, Ports: v.Ports, Runs: []record.JobRun{v.Run}}
 		u.Stored.Derive = r.derive
 		u.Stored.Provenance.State = v.State
 		f, err := unit.Parse(v.File)

@@ -5,34 +5,36 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 	file, timer := parse(t, "[Service]\nExecStart=/bin/app\n"), parse(t, "[Timer]\nOnCalendar=minutely\n")
 	// A scene is the desired and the actual state of app.service, and more words.
-	overview := func(scene string) registry.Overview {
+	overview := func(scene string) status.Overview {
 		words := strings.Fields(scene)
-		app, err := registry.Unit{Name: "app.service", Machine: "m1", DesiredState: registry.State(words[0])}.WithFile(file)
+		app, err := record.Unit{Name: "app.service", Machine: "m1", DesiredState: record.State(words[0])}.WithFile(file)
 		ok(t, err)
 		if slices.Contains(words, "healed") {
-			app.Machine, app.Moved = "m2", []registry.Move{{Units: []string{app.Name}, Cause: registry.MoveHeal, From: "m1"}}
+			app.Machine, app.Moved = "m2", []record.Move{{Units: []string{app.Name}, Cause: record.MoveHeal, From: "m1"}}
 		}
-		units := []registry.Unit{app}
+		units := []record.Unit{app}
 		if slices.Contains(words, "timer") {
-			trigger, err := registry.Unit{Name: "app.timer", Machine: "m1", DesiredState: registry.Launched}.WithFile(timer)
+			trigger, err := record.Unit{Name: "app.timer", Machine: "m1", DesiredState: record.Launched}.WithFile(timer)
 			ok(t, err)
 			units = append(units, trigger)
 		}
-		state := registry.UnitState{
+		state := record.UnitState{
 			Unit: app.Name, Machine: app.Machine, State: unit.State{Hash: app.Hash, Load: "loaded", Active: words[1]},
-			Run: registry.Run{Known: !slices.Contains(words, "old"), Started: true},
+			Run: record.Run{Known: !slices.Contains(words, "old"), Started: true},
 		}
 		if slices.Contains(words, "unhealthy") {
 			state.Health = "refused"
 		}
-		return registry.NewLayout(units, []registry.Machine{{ID: "m1"}, {ID: "m2"}}, nil).Overview([]registry.UnitState{state})
+		return status.New(layout.New(units, []record.Machine{{ID: "m1"}, {ID: "m2"}}, nil), []record.UnitState{state})
 	}
 	for _, c := range []struct {
 		before, after string

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -13,7 +15,7 @@ func BenchmarkFollow(b *testing.B) {
 	r := registry.New(openStore(b), registry.Config{})
 	for i := range 10_000 {
 		name := fmt.Sprintf("u%d.service", i)
-		ok(b, r.CreateUnit(b.Context(), name, parse(b, fmt.Sprintf("[Service]\nExecStart=/bin/sleep %d\n", i)), registry.Launched))
+		ok(b, r.CreateUnit(b.Context(), name, parse(b, fmt.Sprintf("[Service]\nExecStart=/bin/sleep %d\n", i)), record.Launched))
 		ok(b, r.Schedule(b.Context(), name, fmt.Sprintf("m%d", i%100)))
 	}
 	for name, scope := range map[string]registry.Scope{"engine": {}, "agent": {Machine: "m7"}} {
@@ -31,7 +33,7 @@ func BenchmarkFollow(b *testing.B) {
 func BenchmarkPlacement(b *testing.B) {
 	store := openStore(b)
 	r := registry.New(store, registry.Config{})
-	ok(b, r.CreateUnit(b.Context(), "a.service", parse(b, sleeper), registry.Launched))
+	ok(b, r.CreateUnit(b.Context(), "a.service", parse(b, sleeper), record.Launched))
 	ok(b, r.Schedule(b.Context(), "a.service", "m0"))
 	follow(b, r, registry.Scope{})
 	for i := range 100 {
@@ -49,19 +51,19 @@ func BenchmarkPlacement(b *testing.B) {
 func BenchmarkLayout(b *testing.B) {
 	for _, setting := range []string{"Image=x", "Volume=data-%i:/data", "Network=app", "Volume=/srv/all:/data\nPublishPort=80:80"} {
 		f, err := unit.Parse([]byte("[Container]\n" + setting))
-		var units []registry.Unit
-		var machines []registry.Machine
-		var volumes []registry.Volume
+		var units []record.Unit
+		var machines []record.Machine
+		var volumes []record.Volume
 		for i := 0; i < 10000 && err == nil; i++ {
-			u := registry.Unit{Name: fmt.Sprintf("web@%d.container", i), DesiredState: registry.Launched, Machine: fmt.Sprint("m", i%1000)}
+			u := record.Unit{Name: fmt.Sprintf("web@%d.container", i), DesiredState: record.Launched, Machine: fmt.Sprint("m", i%1000)}
 			if u, err = u.WithFile(f); i < 1000 {
-				machines = append(machines, registry.Machine{ID: u.Machine, Facts: map[string]string{"podman": "5.4"}})
+				machines = append(machines, record.Machine{ID: u.Machine, Facts: map[string]string{"podman": "5.4"}})
 			} else if u.Options.Ports != nil {
 				break // one instance on each machine
 			}
 			units = append(units, u)
 			for _, v := range u.Profile.Volumes {
-				volumes = append(volumes, registry.Volume{Name: v.Name, Machine: u.Machine, Users: []registry.VolumeUser{{Unit: u.Name}}})
+				volumes = append(volumes, record.Volume{Name: v.Name, Machine: u.Machine, Users: []record.VolumeUser{{Unit: u.Name}}})
 			}
 		}
 		if err != nil {
@@ -69,7 +71,7 @@ func BenchmarkLayout(b *testing.B) {
 		}
 		b.Run(setting, func(b *testing.B) {
 			for b.Loop() {
-				registry.NewLayout(units, machines, volumes)
+				layout.New(units, machines, volumes)
 			}
 		})
 	}

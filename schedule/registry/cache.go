@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -91,7 +92,7 @@ type replica struct {
 	// These maps hold each unit and machine as it was last reported to readers. The cache
 	// compares them with c.records to detect changes.
 	units    map[string]unitVersion
-	machines map[string]Machine
+	machines map[string]record.Machine
 	readers  []*Cache // the open ones
 }
 
@@ -110,7 +111,7 @@ type unitVersion struct {
 	start, moves, runs                                uint64
 	leaving, application, supplies                    string
 	templateApplication                               string
-	guest                                             *Guest
+	guest                                             *record.Guest
 	held, bindsState                                  bool
 }
 
@@ -213,7 +214,7 @@ func newCache(r *Registry, scope Scope) *Cache {
 		records:        newRecords(),
 		files:          make(map[unit.Hash]*unit.File),
 		units:          make(map[string]unitVersion),
-		machines:       make(map[string]Machine),
+		machines:       make(map[string]record.Machine),
 	}).newReader()
 }
 
@@ -276,7 +277,7 @@ func (c *Cache) TakeChanges() Changes {
 
 // Unit returns the unit of that name. It reports false if the unit does not exist, is
 // unreadable, or is not in the scope.
-func (c *Cache) Unit(name string) (Unit, bool) {
+func (c *Cache) Unit(name string) (record.Unit, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	u, err := c.unit(name)
@@ -284,14 +285,14 @@ func (c *Cache) Unit(name string) (Unit, bool) {
 }
 
 // Units returns all readable units in the scope, sorted by name.
-func (c *Cache) Units() []Unit {
+func (c *Cache) Units() []record.Unit {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.allUnits(func(string, error) {})
 }
 
 // Machine returns the machine with that ID, if it is registered.
-func (c *Cache) Machine(id string) (Machine, bool) {
+func (c *Cache) Machine(id string) (record.Machine, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, ok := c.machines[id]
@@ -299,10 +300,10 @@ func (c *Cache) Machine(id string) (Machine, bool) {
 }
 
 // Machines returns all registered machines, sorted by ID.
-func (c *Cache) Machines() []Machine {
+func (c *Cache) Machines() []record.Machine {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	machines := make([]Machine, 0, len(c.machines))
+	machines := make([]record.Machine, 0, len(c.machines))
 	for _, id := range slices.Sorted(maps.Keys(c.machines)) {
 		machines = append(machines, c.machines[id])
 	}
@@ -311,7 +312,7 @@ func (c *Cache) Machines() []Machine {
 
 // States returns the states of a unit, sorted by machine. If Scope.States is not set, it
 // returns none.
-func (c *Cache) States(unit string) []UnitState {
+func (c *Cache) States(unit string) []record.UnitState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.states(unit)
@@ -640,7 +641,7 @@ func (c *Cache) replace(dir string, loaded records) {
 		}
 	case statesDir:
 		c.records.states = loaded.states
-		for _, states := range []map[string]map[string]UnitState{old.states, loaded.states} {
+		for _, states := range []map[string]map[string]record.UnitState{old.states, loaded.states} {
 			for name := range states {
 				if !maps.Equal(old.states[name], loaded.states[name]) {
 					c.note(func(s *changeSet) { s.states.add(name) })
@@ -654,7 +655,7 @@ func (c *Cache) replace(dir string, loaded records) {
 }
 
 // noteMoves queues moves and their units for TakeChanges. It skips nil, and the moves of other machines.
-func (c *Cache) noteMoves(all ...*Move) {
+func (c *Cache) noteMoves(all ...*record.Move) {
 	for _, m := range all {
 		if m != nil {
 			c.note(func(s *changeSet) { s.moves = s.moves || slices.Contains([]string{"", m.From, m.To}, c.scope.Machine) })
@@ -726,7 +727,7 @@ func (c *Cache) noteMachine(id string, expired bool) {
 	wait.Notify(c.machineChanged)
 	before, existed := c.machines[id]
 	now, exists := c.records.machine(id)
-	if existed == exists && before.equal(now) {
+	if existed == exists && equalMachines(before, now) {
 		return
 	}
 	c.note(func(s *changeSet) { s.machines.add(id) })
@@ -747,7 +748,7 @@ func (c *Cache) inScope(rec *unitRecord) bool {
 		return false
 	}
 	_, isStandby := rec.supplies[c.scope.Machine]
-	return c.scope.Machine == "" || isStandby || rec.scheduled == c.scope.Machine || rec.guest.isOn(c.scope.Machine) || c.mayBeGlobal(rec)
+	return c.scope.Machine == "" || isStandby || rec.scheduled == c.scope.Machine || rec.guest.IsOn(c.scope.Machine) || c.mayBeGlobal(rec)
 }
 
 // mayBeGlobal reports whether a unit is or could be global. fleet 1.0 records this only in the
@@ -766,21 +767,21 @@ func (c *Cache) mayBeGlobal(rec *unitRecord) bool {
 }
 
 // unit builds a unit from its records. The caller must hold mu.
-func (c *Cache) unit(name string) (Unit, error) {
+func (c *Cache) unit(name string) (record.Unit, error) {
 	rec := c.records.units[name]
 	if rec == nil || rec.object == nil {
-		return Unit{}, ErrUnitNotFound
+		return record.Unit{}, ErrUnitNotFound
 	}
 	if rec.corrupt != nil {
-		return Unit{}, fmt.Errorf("%w: %w", errCorrupt, rec.corrupt)
+		return record.Unit{}, fmt.Errorf("%w: %w", errCorrupt, rec.corrupt)
 	}
 	hash := rec.hash(c.scope.Machine)
 	f, ok := c.files[hash]
 	if !ok || !c.inScope(rec) {
-		return Unit{}, ErrUnitNotFound
+		return record.Unit{}, ErrUnitNotFound
 	}
 	if f == nil {
-		return Unit{}, fmt.Errorf("%w: no unit file %s", errCorrupt, hash)
+		return record.Unit{}, fmt.Errorf("%w: no unit file %s", errCorrupt, hash)
 	}
 	if rec.options == nil {
 		options := f
@@ -792,16 +793,16 @@ func (c *Cache) unit(name string) (Unit, error) {
 			_, err = unitfile.Convert(name, o, c.reg.derive)
 		}
 		if err != nil {
-			return Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
+			return record.Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
 		}
 		rec.options, rec.profile = &o, new(rec.object.ProfileOf(name, f))
 	}
-	u := Unit{
+	u := record.Unit{
 		Name:         name,
 		File:         f,
 		Hash:         hash,
 		Options:      *rec.options,
-		DesiredState: Inactive,
+		DesiredState: record.Inactive,
 		Machine:      rec.scheduled,
 		Created:      rec.created,
 		Pinned:       rec.pin,
@@ -815,13 +816,13 @@ func (c *Cache) unit(name string) (Unit, error) {
 		Runs:         rec.runs.since(rec.created),
 		Stored:       stored.Unit{Derive: c.reg.derive, Provenance: rec.object.Provenance, Runs: rec.runs.key},
 	}
-	u.templateApplication = c.templateApplication(name)
+	u.TemplateApplication = c.templateApplication(name)
 	c.records.moves.addTo(&u)
 	if rec.desired != "" {
 		var err error
-		if u.DesiredState, err = ParseState(rec.desired); err != nil {
+		if u.DesiredState, err = record.ParseState(rec.desired); err != nil {
 			// %v, not %w: an InvalidError is only for invalid arguments.
-			return Unit{}, fmt.Errorf("%w: %v", errCorrupt, err)
+			return record.Unit{}, fmt.Errorf("%w: %v", errCorrupt, err)
 		}
 	}
 	if u.Global() {
@@ -834,7 +835,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		}
 	}
 	if g := rec.guest; g != nil {
-		if u.Guest = (&Guest{g.Machine, g.Hash, parsePorts(rec.ports[g.Machine])}); g.isOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
+		if u.Guest = (&record.Guest{g.Machine, g.Hash, parsePorts(rec.ports[g.Machine])}); g.IsOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
 			u.Ports = u.Guest.Ports
 		}
 	}
@@ -844,11 +845,11 @@ func (c *Cache) unit(name string) (Unit, error) {
 		switch {
 		case u.Global():
 		case u.Machine == "" || !published:
-			u.ActualState = Inactive
+			u.ActualState = record.Inactive
 		case u.LaunchedOn != u.Machine:
-			u.ActualState = Loaded
+			u.ActualState = record.Loaded
 		default:
-			u.ActualState = Launched
+			u.ActualState = record.Launched
 		}
 	}
 	return u, nil
@@ -856,8 +857,8 @@ func (c *Cache) unit(name string) (Unit, error) {
 
 // allUnits returns the readable units in the scope, sorted by name. It calls skip for each
 // unreadable unit. The caller must hold mu.
-func (c *Cache) allUnits(skip func(name string, err error)) []Unit {
-	units := make([]Unit, 0, len(c.units))
+func (c *Cache) allUnits(skip func(name string, err error)) []record.Unit {
+	units := make([]record.Unit, 0, len(c.units))
 	for _, name := range slices.Sorted(maps.Keys(c.records.units)) {
 		u, err := c.unit(name)
 		switch {
@@ -871,9 +872,9 @@ func (c *Cache) allUnits(skip func(name string, err error)) []Unit {
 }
 
 // states returns the states of a unit, sorted by machine. The caller must hold mu.
-func (c *Cache) states(unit string) []UnitState {
+func (c *Cache) states(unit string) []record.UnitState {
 	byMachine := c.records.states[unit]
-	states := make([]UnitState, 0, len(byMachine))
+	states := make([]record.UnitState, 0, len(byMachine))
 	for _, id := range slices.Sorted(maps.Keys(byMachine)) {
 		states = append(states, byMachine[id])
 	}
@@ -881,8 +882,8 @@ func (c *Cache) states(unit string) []UnitState {
 }
 
 // allStates returns all states, sorted by unit and machine. The caller must hold mu.
-func (c *Cache) allStates() []UnitState {
-	var all []UnitState
+func (c *Cache) allStates() []record.UnitState {
+	var all []record.UnitState
 	for _, name := range slices.Sorted(maps.Keys(c.records.states)) {
 		all = append(all, c.states(name)...)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -17,7 +18,7 @@ func TestUnitIsReportedWithItsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := r.CreateUnit(t.Context(), "a.service", f, Loaded); err != nil {
+	if err := r.CreateUnit(t.Context(), "a.service", f, record.Loaded); err != nil {
 		t.Fatal(err)
 	}
 	object, err := store.Get(t.Context(), r.keys.object("a.service"), kv.GetOptions{})

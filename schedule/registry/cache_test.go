@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -63,8 +64,8 @@ func expect(t testing.TB, what, got, want string) {
 }
 
 // hello returns the state of a running unit whose file is sleeper.
-func hello(t testing.TB, name, machine string) registry.UnitState {
-	return registry.UnitState{Unit: name, Machine: machine, State: unit.State{
+func hello(t testing.TB, name, machine string) record.UnitState {
+	return record.UnitState{Unit: name, Machine: machine, State: unit.State{
 		Name: name, Hash: parse(t, sleeper).Hash(), Load: "loaded", Active: "active", Sub: "running",
 	}}
 }
@@ -76,14 +77,14 @@ func TestCacheReportsChangesOfOtherProcesses(t *testing.T) {
 		v := follow(t, registry.New(store, registry.Config{}), registry.Scope{States: true})
 		ctx := t.Context()
 
-		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Launched))
+		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), record.Launched))
 		expect(t, "created", changes(v), "units[a.service] machines[] states[]")
 		u, found := v.Unit("a.service")
-		if !found || u.File.String() != sleeper || u.DesiredState != registry.Launched || u.ActualState != registry.Inactive {
+		if !found || u.File.String() != sleeper || u.DesiredState != record.Launched || u.ActualState != record.Inactive {
 			t.Fatalf("created: got %+v, %v", u, found)
 		}
 
-		_, err := other.Join(ctx, registry.Machine{ID: "m1"}, "x", time.Minute)
+		_, err := other.Join(ctx, record.Machine{ID: "m1"}, "x", time.Minute)
 		ok(t, err)
 		ok(t, other.Schedule(ctx, "a.service", "m1"))
 		expect(t, "scheduled", changes(v), "units[a.service] machines[m1] states[]")
@@ -91,7 +92,7 @@ func TestCacheReportsChangesOfOtherProcesses(t *testing.T) {
 		ok(t, other.PublishState(ctx, hello(t, "a.service", "m1"), 20*time.Second))
 		ok(t, other.SetLaunched(ctx, "a.service", "m1", 20*time.Second))
 		expect(t, "running", changes(v), "units[a.service] machines[] states[a.service]")
-		if u, _ := v.Unit("a.service"); u.ActualState != registry.Launched {
+		if u, _ := v.Unit("a.service"); u.ActualState != record.Launched {
 			t.Fatalf("running: got current state %q", u.ActualState)
 		}
 
@@ -124,7 +125,7 @@ func TestCacheOfAnAgentHasOnlyItsUnits(t *testing.T) {
 		ctx := t.Context()
 		v := follow(t, registry.New(store, registry.Config{}), registry.Scope{Machine: "m1"})
 
-		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Launched))
+		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), record.Launched))
 		ok(t, other.Schedule(ctx, "a.service", "m2"))
 		ok(t, other.PublishState(ctx, hello(t, "a.service", "m2"), time.Minute))
 		ok(t, other.SetLaunched(ctx, "a.service", "m2", time.Minute))
@@ -136,7 +137,7 @@ func TestCacheOfAnAgentHasOnlyItsUnits(t *testing.T) {
 		default:
 		}
 
-		ok(t, other.CreateUnit(ctx, "g.service", parse(t, "[X-Fleet]\nGlobal=yes\n"), registry.Launched))
+		ok(t, other.CreateUnit(ctx, "g.service", parse(t, "[X-Fleet]\nGlobal=yes\n"), record.Launched))
 		expect(t, "global", changes(v), "units[g.service] machines[] states[]")
 
 		ok(t, other.Reschedule(ctx, "a.service", "m2", "m1"))
@@ -162,10 +163,10 @@ func TestCacheShowsOwnWritesAtOnce(t *testing.T) {
 	v := follow(t, r, registry.Scope{})
 	ctx := t.Context()
 	for i := range 200 {
-		ok(t, r.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Launched))
+		ok(t, r.CreateUnit(ctx, "a.service", parse(t, sleeper), record.Launched))
 		ok(t, r.Schedule(ctx, "a.service", "m1"))
 		ok(t, r.Reschedule(ctx, "a.service", "m1", "m2"))
-		if u, found := v.Unit("a.service"); !found || u.Machine != "m2" || u.DesiredState != registry.Launched {
+		if u, found := v.Unit("a.service"); !found || u.Machine != "m2" || u.DesiredState != record.Launched {
 			t.Fatalf("round %d: after own writes the cache has %+v, %v", i, u, found)
 		}
 		ok(t, r.DestroyUnit(ctx, "a.service"))
@@ -199,7 +200,7 @@ func TestAgentIsToldOfAUnitThatItsOwnRegistrySchedules(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := registry.New(slow{openStore(t)}, registry.Config{})
 		v := follow(t, r, registry.Scope{Machine: "m1"})
-		ok(t, r.CreateUnit(t.Context(), "a.service", parse(t, sleeper), registry.Launched))
+		ok(t, r.CreateUnit(t.Context(), "a.service", parse(t, sleeper), record.Launched))
 		time.Sleep(10 * time.Second)
 		ok(t, r.Schedule(t.Context(), "a.service", "m1"))
 		time.Sleep(10 * time.Second)
@@ -237,8 +238,8 @@ func TestCacheCatchesUpAfterALostWatch(t *testing.T) {
 				store := &shaky{Store: openStore(t)}
 				other := registry.New(store.Store, registry.Config{})
 				ctx := t.Context()
-				ok(t, other.CreateUnit(ctx, "gone.service", parse(t, sleeper), registry.Launched))
-				ok(t, other.CreateUnit(ctx, "stays.service", parse(t, sleeper), registry.Launched))
+				ok(t, other.CreateUnit(ctx, "gone.service", parse(t, sleeper), record.Launched))
+				ok(t, other.CreateUnit(ctx, "stays.service", parse(t, sleeper), record.Launched))
 				v := follow(t, registry.New(store, registry.Config{}), registry.Scope{})
 
 				synctest.Wait()
@@ -246,7 +247,7 @@ func TestCacheCatchesUpAfterALostWatch(t *testing.T) {
 				(*store.cut.Load())()
 				synctest.Wait()
 				ok(t, other.DestroyUnit(ctx, "gone.service"))
-				ok(t, other.CreateUnit(ctx, "new.service", parse(t, "[Unit]\nDescription=x\n"), registry.Loaded))
+				ok(t, other.CreateUnit(ctx, "new.service", parse(t, "[Unit]\nDescription=x\n"), record.Loaded))
 				expect(t, "while down", changes(v), "units[] machines[] states[]")
 				if got := len(v.Units()); got != 2 {
 					t.Fatalf("while down: got %d units, want the 2 that were known", got)
@@ -292,11 +293,11 @@ func TestCacheEqualsAFreshReading(t *testing.T) {
 				// Errors are expected: many random calls are invalid.
 				switch rapid.IntRange(0, 14).Draw(rt, "verb") {
 				case 0:
-					_ = r.CreateUnit(ctx, n, parse(t, text.Draw(rt, "text")), registry.Launched)
+					_ = r.CreateUnit(ctx, n, parse(t, text.Draw(rt, "text")), record.Launched)
 				case 1:
 					_ = r.DestroyUnit(ctx, n)
 				case 2:
-					_ = r.ReplaceUnit(ctx, n, parse(t, text.Draw(rt, "text")), registry.Loaded)
+					_ = r.ReplaceUnit(ctx, n, parse(t, text.Draw(rt, "text")), record.Loaded)
 				case 3:
 					_ = r.Schedule(ctx, n, m)
 				case 4:
@@ -308,7 +309,7 @@ func TestCacheEqualsAFreshReading(t *testing.T) {
 				case 7:
 					_ = r.SetLaunched(ctx, n, m, 10*time.Second)
 				case 8:
-					_, _ = r.Join(ctx, registry.Machine{ID: m}, "x", 10*time.Second)
+					_, _ = r.Join(ctx, record.Machine{ID: m}, "x", 10*time.Second)
 				case 9:
 					time.Sleep(3 * time.Second)
 				case 10:
@@ -347,7 +348,7 @@ func image(v *registry.Cache) string {
 	}
 	ids := []string{}
 	for _, m := range v.Machines() {
-		ids = append(ids, m.ID+" "+registry.FormatMachineState(m.State))
+		ids = append(ids, m.ID+" "+record.FormatMachineState(m.State))
 	}
 	slices.Sort(ids)
 	fmt.Fprintln(&b, ids)
@@ -366,7 +367,7 @@ func TestCacheDistinguishesExpiredMachinesFromMachinesThatLeft(t *testing.T) {
 		defer v.Close()
 		ctx := t.Context()
 		for _, id := range []string{"m1", "m2"} {
-			p, err := r.Join(ctx, registry.Machine{ID: id}, id, 5*time.Second)
+			p, err := r.Join(ctx, record.Machine{ID: id}, id, 5*time.Second)
 			ok(t, err)
 			if id == "m1" {
 				ok(t, p.Leave(ctx))
@@ -390,7 +391,7 @@ func TestCacheShowsMachineStatesAndRebalanceRequests(t *testing.T) {
 		v := follow(t, engines, registry.Scope{})
 		defer v.Close()
 		ctx := t.Context()
-		_, err := users.Join(ctx, registry.Machine{ID: "m1"}, "1", time.Hour)
+		_, err := users.Join(ctx, record.Machine{ID: "m1"}, "1", time.Hour)
 		ok(t, err)
 		ok(t, users.SetMachineState(ctx, "m1", schedule.Draining))
 		synctest.Wait()
@@ -427,7 +428,7 @@ func TestCacheShowsMachineStatesAndRebalanceRequests(t *testing.T) {
 
 func TestUnitsSelectMachinesByFacts(t *testing.T) {
 	r := registry.New(memory.New(), registry.Config{})
-	m := registry.Machine{ID: "m1", Facts: map[string]string{"arch": "amd64", "podman": "5.4.2"}, Metadata: map[string]string{"podman": "none"}}
+	m := record.Machine{ID: "m1", Facts: map[string]string{"arch": "amd64", "podman": "5.4.2"}, Metadata: map[string]string{"podman": "none"}}
 	_, err := r.Join(t.Context(), m, "1", time.Minute)
 	ok(t, err)
 	machines, err := r.Machines(t.Context())
@@ -448,10 +449,10 @@ func TestALateReplyDoesNotUndoANewerWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, store := t.Context(), openStore(t)
 		own, other := registry.New(lateReply{store}, registry.Config{}), registry.New(store, registry.Config{})
-		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Inactive))
+		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), record.Inactive))
 		cache := follow(t, own, registry.Scope{})
-		time.AfterFunc(time.Millisecond, func() { _ = other.SetDesiredState(ctx, "a.service", registry.Launched) })
-		ok(t, own.SetDesiredState(ctx, "a.service", registry.Loaded))
+		time.AfterFunc(time.Millisecond, func() { _ = other.SetDesiredState(ctx, "a.service", record.Launched) })
+		ok(t, own.SetDesiredState(ctx, "a.service", record.Loaded))
 		u, _ := cache.Unit("a.service")
 		expect(t, "desired state", string(u.DesiredState), "launched")
 	})

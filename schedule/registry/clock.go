@@ -7,27 +7,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/record"
 )
-
-// AgreedTime is the time on which most machines agree. Each deletion by age needs one, and follows these rules:
-//
-//  1. More than half of the machines that are up must confirm the clock of this machine. So both of two machines must.
-//  2. An age counts only from an agreed time. The clock of one machine may have written any stamp.
-//  3. All clocks may jump together, and the clock of a single machine has no witness. So an age counts only for the time
-//     that this process has measured since the jump. On a single machine, the start of the process counts as a jump.
-type AgreedTime struct {
-	Now time.Time
-	// IsUnanimous is true if each machine that was asked has confirmed the time.
-	IsUnanimous bool
-
-	measured time.Duration // bounds each age, see rule 3
-}
-
-// Age returns how much time has certainly passed since an earlier agreed time.
-func (t AgreedTime) Age(since time.Time) time.Duration { return min(t.Now.Sub(since), t.measured) }
-
-// MaxClockOffset is the largest difference between two clocks that agree.
-const MaxClockOffset = time.Minute
 
 const (
 	// maxVoters bounds the requests in a large cluster.
@@ -40,19 +22,19 @@ const (
 var ErrClocksDiffer = errors.New("most machines do not confirm the clock of this machine")
 
 // AgreedTime asks the machines for their clocks, see Config.ReadClock. An error may be [ErrClocksDiffer].
-func (r *Registry) AgreedTime(ctx context.Context) (AgreedTime, error) {
+func (r *Registry) AgreedTime(ctx context.Context) (record.AgreedTime, error) {
 	voters, err := r.voters(ctx)
 	if err != nil {
-		return AgreedTime{}, err
+		return record.AgreedTime{}, err
 	}
 	votes := r.countVotes(ctx, voters)
 	if voters != nil && 2*votes <= len(voters) {
-		return AgreedTime{}, ErrClocksDiffer
+		return record.AgreedTime{}, ErrClocksDiffer
 	}
 	now, steady, hasJumped := r.clock.read()
-	t := AgreedTime{Now: now, IsUnanimous: votes == len(voters), measured: steady}
+	t := record.AgreedTime{Now: now, IsUnanimous: votes == len(voters), Measured: steady}
 	if voters != nil && !hasJumped {
-		t.measured = math.MaxInt64
+		t.Measured = math.MaxInt64
 	}
 	return t, nil
 }
@@ -64,7 +46,7 @@ func (r *Registry) Now() time.Time {
 }
 
 // voters returns nil if the clock of this machine has no witness.
-func (r *Registry) voters(ctx context.Context) ([]Machine, error) {
+func (r *Registry) voters(ctx context.Context) ([]record.Machine, error) {
 	if r.clock.ask == nil {
 		return nil, nil
 	}
@@ -76,7 +58,7 @@ func (r *Registry) voters(ctx context.Context) ([]Machine, error) {
 }
 
 // countVotes counts the machines that answer, and whose clocks agree with the one of this machine.
-func (r *Registry) countVotes(ctx context.Context, voters []Machine) int {
+func (r *Registry) countVotes(ctx context.Context, voters []record.Machine) int {
 	ctx, cancel := context.WithTimeout(ctx, voteLimit)
 	defer cancel()
 	var votes atomic.Int64
@@ -84,7 +66,7 @@ func (r *Registry) countVotes(ctx context.Context, voters []Machine) int {
 	for _, m := range voters {
 		asking.Go(func() {
 			theirs, err := r.clock.ask(ctx, m.ID)
-			if err == nil && r.Now().Sub(theirs).Abs() <= MaxClockOffset {
+			if err == nil && r.Now().Sub(theirs).Abs() <= record.MaxClockOffset {
 				votes.Add(1)
 			}
 		})
@@ -92,9 +74,6 @@ func (r *Registry) countVotes(ctx context.Context, voters []Machine) int {
 	asking.Wait()
 	return int(votes.Load())
 }
-
-// isInFuture reports whether only a wrong clock can explain a stamp.
-func isInFuture(stamp, now time.Time) bool { return stamp.Sub(now) > MaxClockOffset }
 
 // wallClock notices the jumps of a clock. It compares each reading with the last one, by the monotonic clock.
 type wallClock struct {
@@ -123,7 +102,7 @@ func (c *wallClock) read() (now time.Time, steady time.Duration, hasJumped bool)
 	defer c.mu.Unlock()
 	now, at := c.now().Round(0).UTC(), time.Now()
 	expected := c.last.Add(at.Sub(c.lastAt))
-	if isInFuture(now, expected) {
+	if record.IsInFuture(now, expected) {
 		c.steadyAt = at
 		c.hasJumped = true
 	}

@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -110,7 +113,7 @@ func TestNoClockForgetsAFreshLoadedImage(t *testing.T) {
 				t.Fatalf("%s: got %d names, %v and %v, want %d", when, len(all), errCollect, err, want)
 			}
 		}
-		if err := r.SetLoadedImage(ctx, registry.LoadedImage{Name: "app", Image: ownImage, Time: time.Unix(0, 0)}); err != nil {
+		if err := r.SetLoadedImage(ctx, record.LoadedImage{Name: "app", Image: ownImage, Time: time.Unix(0, 0)}); err != nil {
 			t.Fatal(err)
 		}
 		wantNames(1, "with a stamp from 1970")
@@ -131,13 +134,13 @@ func TestEventsAreInTrueOrder(t *testing.T) {
 		r := withClocks(t, offsets)
 		for i, offset := range []time.Duration{0, 8 * oneDay, 0, -8 * oneDay, 30 * time.Second, -30 * time.Second, 0} {
 			offsets[0] = offset
-			recordEvent(t, r, registry.Event{Text: fmt.Sprint(i)})
+			recordEvent(t, r, record.Event{Text: fmt.Sprint(i)})
 			time.Sleep(2 * time.Second)
 		}
 		lost := time.Now()
 		time.Sleep(5 * time.Second)
-		recordEvent(t, r, registry.Event{Text: "moved"})
-		recordEvent(t, r, registry.Event{Text: "lost", Time: lost})
+		recordEvent(t, r, record.Event{Text: "moved"})
+		recordEvent(t, r, record.Event{Text: "lost", Time: lost})
 		events, err := r.Events(t.Context(), time.Time{})
 		var got []string
 		for _, e := range events {
@@ -151,19 +154,19 @@ func TestEventsAreInTrueOrder(t *testing.T) {
 
 func TestTheCountersOrderThePointsAndChooseTheCopy(t *testing.T) {
 	at := func(days time.Duration) time.Time { return time.Unix(1_800_000_000, 0).Add(days * oneDay) }
-	g := registry.VolumeGroup{
+	g := record.VolumeGroup{
 		ID: "g", Machine: "m1", Epoch: "c", PastEpochs: []string{"a", "b"}, Volumes: []unit.Volume{{Name: "rows"}},
-		Holders: []registry.Holder{
+		Holders: []record.Holder{
 			{Machine: "m2", Snapshot: "g/snap-b-90-0", Time: at(9)},
 			{Machine: "m3", Snapshot: "g/snap-c-9-0", Time: at(8)},
 			{Machine: "m4", Snapshot: "g/snap-c-10-0", Time: at(-8)},
 		},
-		Kept: []registry.KeptData{
+		Kept: []record.KeptData{
 			{Machine: "m5", Name: "old", Snapshot: "g/kept-a-500-0", Time: at(20)},
 			{Machine: "m6", Name: "b", Time: at(-20), LostAfter: at(0)},
 		},
 	}
-	backups := []registry.RecoveryPoint{{Kind: registry.PointBackup, Snapshot: "g/snap-c-8-0", Time: at(30)}}
+	backups := []record.RecoveryPoint{{Kind: record.PointBackup, Snapshot: "g/snap-c-8-0", Time: at(30)}}
 	var got []string
 	for _, p := range g.RecoveryPoints(backups, func(string) bool { return true }) {
 		got = append(got, string(p.Kind)+p.Machine)
@@ -171,7 +174,7 @@ func TestTheCountersOrderThePointsAndChooseTheCopy(t *testing.T) {
 	if want := "[copym4 copym3 backup keptm6 copym2 keptm5]"; fmt.Sprint(got) != want {
 		t.Errorf("got the points %v, want %s", got, want)
 	}
-	l := registry.NewLayout(nil, []registry.Machine{{ID: "m2"}, {ID: "m3"}, {ID: "m4"}}, nil)
+	l := layout.New(nil, []record.Machine{{ID: "m2"}, {ID: "m3"}, {ID: "m4"}}, nil)
 	if got, want := fmt.Sprint(l.RankTargets(g)), "[m4 m3 m2]"; got != want {
 		t.Errorf("got the targets %s, want %s", got, want)
 	}
@@ -179,10 +182,10 @@ func TestTheCountersOrderThePointsAndChooseTheCopy(t *testing.T) {
 
 func TestTheStatusNamesABackupInPlaceFromTheFuture(t *testing.T) {
 	for ahead, want := range map[time.Duration]bool{8 * oneDay: true, -oneDay: false} {
-		v := registry.Volume{Name: "/mnt/media", Machine: "m1"}
+		v := record.Volume{Name: "/mnt/media", Machine: "m1"}
 		v.Backup.Time = time.Now()
 		v.Backup.Ahead = time.Now().Add(ahead)
-		notices := registry.NewLayout(nil, []registry.Machine{{ID: "m1"}}, []registry.Volume{v}).Overview(nil).Notices
+		notices := status.New(layout.New(nil, []record.Machine{{ID: "m1"}}, []record.Volume{v}), nil).Notices
 		if got := strings.Contains(fmt.Sprint(notices), "/mnt/media has a recovery point from the future"); got != want {
 			t.Errorf("with a backup that is %v ahead: got %v, want the warning: %v", ahead, notices, want)
 		}

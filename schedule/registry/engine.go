@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Leader identifies the leading engine.
@@ -249,7 +250,7 @@ func ParseGoal(name string) (schedule.Goal, error) {
 			return g, nil
 		}
 	}
-	return schedule.Level, invalidf("invalid goal %q: expect %s or %s", name, goalLevel, goalEmpty)
+	return schedule.Level, record.Invalidf("invalid goal %q: expect %s or %s", name, goalLevel, goalEmpty)
 }
 
 // RequestRebalance asks the engine to rebalance. The request expires after a minute. While
@@ -257,7 +258,7 @@ func ParseGoal(name string) (schedule.Goal, error) {
 // than zero; otherwise the error is an [*InvalidError].
 func (r *Registry) RequestRebalance(ctx context.Context, req schedule.Rebalance) error {
 	if req.Budget <= 0 || req.MinGain < 0 {
-		return invalidf("invalid budget %d with least gain %d: expect a number of moves", req.Budget, req.MinGain)
+		return record.Invalidf("invalid budget %d with least gain %d: expect a number of moves", req.Budget, req.MinGain)
 	}
 	value := encode(rebalanceValue{Goal: FormatGoal(req.Goal), Budget: req.Budget, MinGain: req.MinGain})
 	_, err := r.create(ctx, r.keys.rebalance(), value, rebalanceTTL)

@@ -15,57 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
-)
-
-// Event is an entry in the history of the cluster.
-type Event struct {
-	// Index is the index of the store at which the event was recorded. A later record has a higher one.
-	Index uint64 `json:"index,omitempty"`
-	// Time is by the clock of the machine that has recorded the event.
-	Time time.Time `json:"time"`
-	Kind EventKind `json:"kind"`
-	Unit string    `json:"unit,omitempty"`
-	// Machine is the ID of the machine that the event is about. From is the ID of the machine that the
-	// unit has left.
-	Machine string `json:"machineID,omitempty"`
-	From    string `json:"fromMachineID,omitempty"`
-	// MachineName and FromName are the names that these machines had at the time.
-	MachineName string `json:"machine,omitempty"`
-	FromName    string `json:"fromMachine,omitempty"`
-	// Text is a sentence with the names and the reason. It can contain control characters.
-	Text string `json:"text"`
-	// Author is set for EventChange: a user such as "ann on m1", or "grant ci".
-	Author string `json:"author,omitempty"`
-	// Problem is true if something has gone wrong.
-	Problem bool `json:"problem,omitempty"`
-	// ID names the occurrence. The history ignores a second event with the same ID, so a retry is safe.
-	// Default: a random ID. Readers do not get it back.
-	ID string `json:"-"`
-}
-
-// EventKind is an Event in one word. Later versions may add kinds.
-type EventKind string
-
-// The kinds of event.
-const (
-	EventMachineUp    EventKind = "machine-up"    // has joined or returned
-	EventMachineDown  EventKind = "machine-down"  // has shut down, or was removed
-	EventMachineLost  EventKind = "machine-lost"  // has stopped without notice
-	EventMachineState EventKind = "machine-state" // was cordoned, drained or opened
-	EventMove         EventKind = "move"          // a unit has left a machine or got one again, or its move has failed
-	EventFailure      EventKind = "failure"       // a unit has stopped working
-	EventRecovery     EventKind = "recovery"      // a unit works again
-	EventRestart      EventKind = "restart"
-	EventRollout      EventKind = "rollout"
-	EventReboot       EventKind = "reboot" // a step of a planned reboot, or a halt of all reboots
-	EventBoot         EventKind = "boot"
-	EventUpdate       EventKind = "update" // a machine runs another version of Strake or of its operating system
-	EventQuorum       EventKind = "quorum" // the store had no quorum
-	EventStore        EventKind = "store"  // a machine has given up its bad data of the store
-	EventAlert        EventKind = "alert"  // an alert was sent
-	EventData         EventKind = "data"   // a fail-over or a restore has replaced data, or old data has gone
-	EventUnload       EventKind = "unload" // a unit has left its machine because it is inactive
-	EventChange       EventKind = "change" // a person or a program has asked for something
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The limits of the history. Each writer enforces them at its first record, and then once in trimEvery records.
@@ -80,14 +30,14 @@ const (
 
 // Events reads the events at or after since, oldest first, also if a clock is wrong. The history has about the last
 // 2,000 events, and the last 100 of one unit or machine. It also has about the last 2,000 events of EventChange.
-func (r *Registry) Events(ctx context.Context, since time.Time) ([]Event, error) {
+func (r *Registry) Events(ctx context.Context, since time.Time) ([]record.Event, error) {
 	all, _, err := r.readEvents(ctx)
 	return inOrder(all, since), err
 }
 
 // storedEvent is the value of a key in the history.
 type storedEvent struct {
-	Event
+	record.Event
 	// Delay is the time from the occurrence to its record, in milliseconds, as the recording machine has measured it.
 	Delay int64 `json:"delay,omitempty"`
 }
@@ -100,7 +50,7 @@ const (
 )
 
 // inOrder keeps the order of the records. A late record moves only before the events from the time of its delay.
-func inOrder(stored []storedEvent, since time.Time) (all []Event) {
+func inOrder(stored []storedEvent, since time.Time) (all []record.Event) {
 	for _, e := range stored {
 		if e.Time.Before(since) {
 			continue
@@ -118,8 +68,8 @@ func inOrder(stored []storedEvent, since time.Time) (all []Event) {
 
 // FollowEvents yields the result of Events, and then each event when it is recorded, until ctx ends. Such
 // an event can be older than the previous one. While the store is away, FollowEvents waits.
-func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[Event] {
-	return func(yield func(Event) bool) {
+func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[record.Event] {
+	return func(yield func(record.Event) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		for last := uint64(0); ctx.Err() == nil; _ = wait.Sleep(ctx, maxPause) {
@@ -138,7 +88,7 @@ func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[E
 				continue
 			}
 			for ev, err := range w.Events {
-				var e Event
+				var e record.Event
 				if err != nil || json.Unmarshal([]byte(ev.Node.Value), &e) != nil { // a removal has no value
 					continue
 				}
@@ -169,7 +119,7 @@ func (r *Registry) readEvents(ctx context.Context) (all []storedEvent, index uin
 }
 
 // RecordEvent adds an event to the history, and removes the oldest ones. A zero Time means now.
-func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
+func (r *Registry) RecordEvent(ctx context.Context, e record.Event) error {
 	var delay time.Duration
 	if e.Time.IsZero() {
 		e.Time = r.Now()
@@ -185,7 +135,7 @@ func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
 	if errors.Is(err, kv.ErrKeyExists) {
 		return nil
 	}
-	weight := map[bool]uint64{true: 1, false: 10}[e.Kind == EventChange]
+	weight := map[bool]uint64{true: 1, false: 10}[e.Kind == record.EventChange]
 	if err == nil && (r.recorded.Add(weight)-1)%(10*trimEvery) < weight {
 		if err := r.trimEvents(ctx); err != nil && ctx.Err() == nil {
 			r.log.Warn("failed to remove old events", "err", err)
@@ -199,9 +149,9 @@ func (r *Registry) trimEvents(ctx context.Context) error {
 	kept, changes, bySubject := 0, 0, map[string]int{}
 	for _, e := range slices.Backward(all) {
 		subject := cmp.Or(e.Unit, e.Machine, string(e.Kind))
-		if e.Kind == EventChange && changes < maxChanges {
+		if e.Kind == record.EventChange && changes < maxChanges {
 			changes++
-		} else if e.Kind != EventChange && kept < maxEvents && bySubject[subject] < maxEventsPerSubject {
+		} else if e.Kind != record.EventChange && kept < maxEvents && bySubject[subject] < maxEventsPerSubject {
 			kept++
 			bySubject[subject]++
 		} else if err == nil {

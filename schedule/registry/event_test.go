@@ -7,10 +7,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-func recordEvent(t *testing.T, r *registry.Registry, e registry.Event) {
+func recordEvent(t *testing.T, r *registry.Registry, e record.Event) {
 	t.Helper()
 	if err := r.RecordEvent(t.Context(), e); err != nil {
 		t.Fatal(err)
@@ -19,15 +20,15 @@ func recordEvent(t *testing.T, r *registry.Registry, e registry.Event) {
 
 func TestHistoryIsBoundedAndOneUnitCannotFillIt(t *testing.T) {
 	r := registry.New(openStore(t), registry.Config{})
-	recordEvent(t, r, registry.Event{Unit: "quiet.service"})
+	recordEvent(t, r, record.Event{Unit: "quiet.service"})
 	for range 400 {
-		recordEvent(t, r, registry.Event{Unit: "loud.service"})
+		recordEvent(t, r, record.Event{Unit: "loud.service"})
 	}
 	if all, err := r.Events(t.Context(), time.Time{}); err != nil || len(all) != 101 || all[0].Unit != "quiet.service" {
 		t.Fatalf("got %d events and %v, want the quiet unit and 100 of the loud one", len(all), err)
 	}
 	for i := range 2000 {
-		recordEvent(t, r, registry.Event{Unit: fmt.Sprint(i)})
+		recordEvent(t, r, record.Event{Unit: fmt.Sprint(i)})
 	}
 	if all, err := r.Events(t.Context(), time.Time{}); err != nil || len(all) != 2000 || all[0].Unit != "0" {
 		t.Errorf("got %d events and %v, want the last 2000", len(all), err)
@@ -37,9 +38,9 @@ func TestHistoryIsBoundedAndOneUnitCannotFillIt(t *testing.T) {
 func TestFollowerGetsEachEventOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, now := registry.New(openStore(t), registry.Config{}), time.Now()
-		recordEvent(t, r, registry.Event{Text: "too old", Time: now.Add(-time.Hour)})
-		recordEvent(t, r, registry.Event{Text: "second", Time: now.Add(time.Second), ID: "x"})
-		recordEvent(t, r, registry.Event{Text: "first"})
+		recordEvent(t, r, record.Event{Text: "too old", Time: now.Add(-time.Hour)})
+		recordEvent(t, r, record.Event{Text: "second", Time: now.Add(time.Second), ID: "x"})
+		recordEvent(t, r, record.Event{Text: "first"})
 		var got []string
 		go func() {
 			for e := range r.FollowEvents(t.Context(), now) {
@@ -47,8 +48,8 @@ func TestFollowerGetsEachEventOnce(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		recordEvent(t, r, registry.Event{Text: "second again", ID: "x"})
-		recordEvent(t, r, registry.Event{Text: "late", Time: now.Add(-time.Hour)})
+		recordEvent(t, r, record.Event{Text: "second again", ID: "x"})
+		recordEvent(t, r, record.Event{Text: "late", Time: now.Add(-time.Hour)})
 		synctest.Wait()
 		if want := []string{"first", "second", "late"}; !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)

@@ -6,6 +6,7 @@ import (
 	"log"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,7 +28,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched); err != nil {
+	if err := reg.CreateUnit(ctx, "hello.service", file, record.Launched); err != nil {
 		log.Fatal(err)
 	}
 	if err := reg.Schedule(ctx, "hello.service", "m1"); err != nil {
@@ -53,7 +54,7 @@ func ExampleCache_TakeChanges() {
 		log.Fatal(err)
 	}
 	reg := registry.New(store, registry.Config{})
-	err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
+	err = reg.CreateUnit(ctx, "hello.service", file, record.Launched)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -136,7 +137,7 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 			keep(h.String())
 		}
 	}
-	var versions []UnitVersion
+	var versions []record.UnitVersion
 	for _, m := range all.moves.byKey {
 		if m.Finished() {
 			continue
@@ -147,7 +148,7 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 		}
 	}
 	for _, g := range all.groups.byID {
-		versions = append(versions, g.versions()...)
+		versions = append(versions, versionsOf(g)...)
 	}
 	for _, v := range versions {
 		keep(v.Hash)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -23,18 +24,18 @@ const (
 
 // checkTransition fails if a change breaks an invariant. An earlier version may have stored a record that breaks
 // one already. That must not keep the group from going on, so only a new fault counts.
-func checkTransition(id string, before, after VolumeGroup) error {
-	known := before.faults(id)
-	for _, fault := range slices.Concat(after.faults(id), changeFaults(before, after)) {
+func checkTransition(id string, before, after record.VolumeGroup) error {
+	known := groupFaults(before, id)
+	for _, fault := range slices.Concat(groupFaults(after, id), changeFaults(before, after)) {
 		if !slices.Contains(known, fault) {
-			return invalidf("volume group %s: %s", id, fault)
+			return record.Invalidf("volume group %s: %s", id, fault)
 		}
 	}
 	return nil
 }
 
-// faults returns the invariants that a record breaks.
-func (g VolumeGroup) faults(id string) (all []string) {
+// groupFaults returns the invariants that a record breaks.
+func groupFaults(g record.VolumeGroup, id string) (all []string) {
 	require := func(holds bool, format, name string) {
 		if !holds {
 			all = append(all, fmt.Sprintf(format, name))
@@ -66,13 +67,13 @@ func (g VolumeGroup) faults(id string) (all []string) {
 }
 
 // changeFaults returns the invariants that only a change can break.
-func changeFaults(before, after VolumeGroup) (all []string) {
+func changeFaults(before, after record.VolumeGroup) (all []string) {
 	hasSameData := before.Epoch != "" && before.Epoch == after.Epoch
 	if hasSameData && before.Machine != after.Machine {
 		all = append(all, "the source changes without a new epoch")
 	}
 	for _, k := range before.Kept {
-		isListed := slices.ContainsFunc(after.Kept, func(o KeptData) bool { return o.Snapshot == k.Snapshot })
+		isListed := slices.ContainsFunc(after.Kept, func(o record.KeptData) bool { return o.Snapshot == k.Snapshot })
 		mayGo := k.Snapshot == "" || k.Update != nil || slices.Contains(after.Covered, k.Snapshot)
 		if !isListed && !mayGo {
 			all = append(all, "the kept data "+k.Name+" loses its record without a command")
@@ -81,13 +82,13 @@ func changeFaults(before, after VolumeGroup) (all []string) {
 	return all
 }
 
-// tidy follows each transition, and returns the TTL of the record. A group without volumes has ended.
-func (g *VolumeGroup) tidy() (ttl time.Duration) {
+// tidyGroup follows each transition, and returns the TTL of the record. A group without volumes has ended.
+func tidyGroup(g *record.VolumeGroup) (ttl time.Duration) {
 	g.Covered = g.Covered[max(0, len(g.Covered)-maxCovered):]
 	if len(g.Volumes) > 0 {
 		return 0
 	}
-	*g = VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered, LastUpdate: g.LastUpdate}
+	*g = record.VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered, LastUpdate: g.LastUpdate}
 	if len(g.Kept) > 0 {
 		return 0
 	}
@@ -95,41 +96,41 @@ func (g *VolumeGroup) tidy() (ttl time.Duration) {
 }
 
 // forgetKept gives up kept data. Its machine then deletes it.
-func (g *VolumeGroup) forgetKept(name string) {
+func forgetKept(g *record.VolumeGroup, name string) {
 	for _, k := range g.Kept {
 		if k.Name == name && k.Snapshot != "" && k.Update == nil {
 			g.Covered = append(g.Covered, k.Snapshot)
 		}
 	}
-	g.Kept = slices.DeleteFunc(g.Kept, func(k KeptData) bool { return k.Name == name })
+	g.Kept = slices.DeleteFunc(g.Kept, func(k record.KeptData) bool { return k.Name == name })
 }
 
-// leave takes the volumes of a move out of a group of its source. Their files become kept data.
-func (g *VolumeGroup) leave(m Move) {
+// leaveGroup takes the volumes of a move out of a group of its source. Their files become kept data.
+func leaveGroup(g *record.VolumeGroup, m record.Move) {
 	if g.Machine == m.From {
 		g.Volumes = slices.DeleteFunc(g.Volumes, func(v unit.Volume) bool { return m.Takes(v.Name) })
 	}
 }
 
 // switchTo begins the epoch that the target of a move has made.
-func (g *VolumeGroup) switchTo(m Move, endpoint string, now time.Time) {
+func switchTo(g *record.VolumeGroup, m record.Move, endpoint string, now time.Time) {
 	g.Covered = append(g.Covered, epoch.Live(g.ID, m.Group.Epoch))
 	switch m.Cause {
-	case MoveRestore:
-		g.goBack(m.Group)
-	case MoveFailover:
-		g.noteLoss(m, now)
-		g.continueFrom(m)
+	case record.MoveRestore:
+		goBack(g, m.Group)
+	case record.MoveFailover:
+		noteLoss(g, m, now)
+		continueFrom(g, m)
 	default:
-		g.continueFrom(m)
+		continueFrom(g, m)
 	}
-	g.Holders = slices.DeleteFunc(g.Holders, func(h Holder) bool { return h.Machine == m.To })
+	g.Holders = slices.DeleteFunc(g.Holders, func(h record.Holder) bool { return h.Machine == m.To })
 	for i, h := range g.Holders {
 		g.Holders[i].Lacks = cmp.Or(h.Lacks, now)
 	}
 	g.Machine = m.To
 	g.Endpoint = endpoint
-	g.endEpoch()
+	endEpoch(g)
 	g.Epoch = m.Group.Epoch
 	g.Fault = ""
 	g.Latest = ""
@@ -138,9 +139,9 @@ func (g *VolumeGroup) switchTo(m Move, endpoint string, now time.Time) {
 
 // continueFrom records that the next epoch has grown from a snapshot of this one. The old source becomes a holder.
 // After a fail-over, it must first show that it has the snapshot.
-func (g *VolumeGroup) continueFrom(m Move) {
+func continueFrom(g *record.VolumeGroup, m record.Move) {
 	g.Covered = append(g.Covered, m.Group.Snapshot)
-	g.Holders = append(g.Holders, Holder{
+	g.Holders = append(g.Holders, record.Holder{
 		Machine:  m.From,
 		Snapshot: m.Group.Snapshot,
 		Time:     m.Group.Time,
@@ -149,23 +150,23 @@ func (g *VolumeGroup) continueFrom(m Move) {
 }
 
 // noteLoss reports the writes that a fail-over leaves on the old source.
-func (g *VolumeGroup) noteLoss(m Move, now time.Time) {
-	g.Kept = append(g.Kept, KeptData{
+func noteLoss(g *record.VolumeGroup, m record.Move, now time.Time) {
+	g.Kept = append(g.Kept, record.KeptData{
 		Name:      g.Epoch,
 		Machine:   m.From,
-		Volumes:   g.volumeNames(),
+		Volumes:   g.VolumeNames(),
 		Time:      now,
 		LostAfter: m.Group.Time,
 	})
 }
 
 // goBack records a restore. The copies no longer lead to the live data.
-func (g *VolumeGroup) goBack(restore GroupMove) {
+func goBack(g *record.VolumeGroup, restore record.GroupMove) {
 	if ended := epoch.Live(g.ID, g.Epoch); !slices.Contains(g.Covered, ended) {
 		g.Covered = append(g.Covered, ended)
 	}
 	if restore.Undo != nil {
-		g.Version = slices.DeleteFunc(slices.Clone(restore.Undo.Units), func(v UnitVersion) bool { return v.Hash == "" })
+		g.Version = slices.DeleteFunc(slices.Clone(restore.Undo.Units), func(v record.UnitVersion) bool { return v.Hash == "" })
 	}
 	for i, k := range g.Kept {
 		if k.Update != nil {
@@ -180,11 +181,4 @@ func (g *VolumeGroup) goBack(restore GroupMove) {
 	for i := range g.Holders {
 		g.Holders[i].Filling = true
 	}
-}
-
-func (g VolumeGroup) volumeNames() (names []string) {
-	for _, v := range g.Volumes {
-		names = append(names, v.Name)
-	}
-	return names
 }

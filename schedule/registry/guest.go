@@ -5,18 +5,9 @@ import (
 	"encoding/json"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// Guest is the second copy of a unit during a move that starts first. The machine runs it as if the unit
-// were scheduled there, but does not report it as launched.
-type Guest struct {
-	Machine string
-	// Hash is the file of the copy. In a rollout it differs from the file of the unit.
-	Hash unit.Hash
-	// Ports are its dynamic ports. SetGuest does not store them: call SetPorts first.
-	Ports []uint16
-}
 
 // guestValue is the value of a guest's key.
 type guestValue struct {
@@ -25,7 +16,7 @@ type guestValue struct {
 }
 
 // decodeGuest returns nil if the value is missing or invalid.
-func decodeGuest(n *kv.Node) *Guest {
+func decodeGuest(n *kv.Node) *record.Guest {
 	var v guestValue
 	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || v.Machine == "" {
 		return nil
@@ -34,17 +25,11 @@ func decodeGuest(n *kv.Node) *Guest {
 	if err != nil {
 		return nil
 	}
-	return &Guest{Machine: v.Machine, Hash: h}
+	return &record.Guest{Machine: v.Machine, Hash: h}
 }
 
-// isOn reports whether there is a guest, and it is on the machine.
-func (g *Guest) isOn(machine string) bool { return g != nil && g.Machine == machine }
-
-// RunsOn reports whether the unit is scheduled to a machine, or has its Guest there.
-func (u Unit) RunsOn(machine string) bool { return u.Machine == machine || u.Guest.isOn(machine) }
-
 // SetGuest starts the second copy of a unit. The file must already be in the registry.
-func (r *Registry) SetGuest(ctx context.Context, name string, g Guest) error {
+func (r *Registry) SetGuest(ctx context.Context, name string, g record.Guest) error {
 	if err := checkKey(name, g.Machine); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -66,7 +67,7 @@ type imagesValue struct {
 	Images map[string]unit.Images `json:"images"`
 }
 
-func holderOf(u Unit, machine string) string {
+func holderOf(u record.Unit, machine string) string {
 	if u.Global() {
 		return u.Name + "/" + machine
 	}
@@ -84,7 +85,7 @@ func (v imagesValue) set(holder, name string, image unit.Image) {
 
 // of returns the images of a unit on a machine. Without a machine it leaves out the names whose images differ
 // among the machines.
-func (v imagesValue) of(u Unit, machine string) unit.Images {
+func (v imagesValue) of(u record.Unit, machine string) unit.Images {
 	all := u.File.Images()
 	maps.Copy(all, v.Images[""])
 	maps.Copy(all, v.Images[holderOf(u, machine)])
@@ -101,13 +102,13 @@ func (v imagesValue) of(u Unit, machine string) unit.Images {
 
 // Images reads the images that a unit must run on a machine. The machine matters only for a global unit. A
 // name is missing until a machine has got its image.
-func (r *Registry) Images(ctx context.Context, u Unit, machine string) (unit.Images, error) {
+func (r *Registry) Images(ctx context.Context, u record.Unit, machine string) (unit.Images, error) {
 	return r.PinImages(ctx, u, machine, nil, false)
 }
 
 // PinImages records the images that a machine has found for a unit, and returns the result of Images. A name
 // that has an image keeps it. If the unit runs another one, it gets an exception.
-func (r *Registry) PinImages(ctx context.Context, u Unit, machine string, found unit.Images, isRunning bool) (unit.Images, error) {
+func (r *Registry) PinImages(ctx context.Context, u record.Unit, machine string, found unit.Images, isRunning bool) (unit.Images, error) {
 	if len(u.Profile.Images) == 0 {
 		return nil, nil
 	}
@@ -156,7 +157,7 @@ func complete(pin, found unit.Image) (_ unit.Image, isNews bool) {
 // inheritImages gives a new file of a unit the images that the unit has under the same names. So an edit
 // upgrades nothing, except with Pull=always. The file may have run before with other images: it keeps these
 // if it is restored, or for the other units that have it.
-func (r *Registry) inheritImages(ctx context.Context, u Unit, f *unit.File, isRestored bool) error {
+func (r *Registry) inheritImages(ctx context.Context, u record.Unit, f *unit.File, isRestored bool) error {
 	from, own := u.Hash, f.Images()
 	if u.RollingOut() {
 		from = u.Rollout.Old

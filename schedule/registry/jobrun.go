@@ -3,53 +3,18 @@ package registry
 import (
 	"context"
 	"encoding/json"
-	"fmt"
-	"slices"
-	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/stored"
-	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/schedule/record"
 )
-
-// JobRun is one run of a job, or the last time at which a Persistent= timer has elapsed. The times are by
-// the clock of the machine.
-type JobRun struct {
-	Machine string `json:"machineID"`
-	Hash    string `json:"hash"` // of the unit file
-	// Result is one of the constants below, or systemd's word for a failure, such as "exit-code".
-	Result   string    `json:"result"`
-	ExitCode int       `json:"exitCode,omitempty"`
-	Started  time.Time `json:"started,omitzero"`
-	Finished time.Time `json:"finished,omitzero"`
-	// Successor is the hash of a file that the unit has got during the run, or "".
-	Successor string `json:"successor,omitempty"`
-}
-
-// Results of a JobRun.
-const (
-	JobClaimed     = "claimed"  // the machine has the right to run a job with Once=yes
-	JobReleased    = "released" // it has given up that right without a run
-	JobRunning     = "running"
-	JobSucceeded   = "success"
-	JobInterrupted = "interrupted" // the job was stopped, or its machine was lost
-	JobWorked      = "worked"      // a Compose service has been healthy, or has run for long
-	TimerStamped   = "stamped"     // the timer has elapsed, or was started for the first time
-)
-
-// IsOpen reports whether the result is still to come.
-func (r JobRun) IsOpen() bool { return r.Result == JobClaimed || r.Result == JobRunning }
-
-// JobPatience is the time for which a drain or a rebalance waits for a running job.
-const JobPatience = 5 * time.Minute
 
 // maxRuns is the number of unit files whose last run the registry keeps. A rollback must not repeat a run.
 const maxRuns = 20
 
 // jobRuns is the value of a unit's key "runs". It is immutable.
 type jobRuns struct {
-	Runs []JobRun `json:"runs"` // one for each unit file, latest first
+	Runs []record.JobRun `json:"runs"` // one for each unit file, latest first
 
 	key stored.Key
 }
@@ -66,48 +31,11 @@ func decodeRuns(n *kv.Node) (v jobRuns) {
 }
 
 // since drops the runs of a destroyed unit with the same name.
-func (v jobRuns) since(created uint64) []JobRun {
+func (v jobRuns) since(created uint64) []record.JobRun {
 	if v.key.Index < created {
 		return nil
 	}
 	return v.Runs
-}
-
-// LastRun returns the last run of the unit, or the zero JobRun. Global units have none.
-func (u Unit) LastRun() JobRun {
-	if len(u.Runs) == 0 {
-		return JobRun{}
-	}
-	return u.Runs[0]
-}
-
-// RunOf is like LastRun, for one file of the unit.
-func (u Unit) RunOf(file unit.Hash) JobRun {
-	if i := slices.IndexFunc(u.Runs, func(r JobRun) bool { return r.Hash == file.String() }); i >= 0 {
-		return u.Runs[i]
-	}
-	return JobRun{}
-}
-
-// EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
-func (u Unit) EndedRuns() (ids []string) {
-	for _, run := range u.Runs {
-		if !run.IsOpen() && !run.Started.IsZero() {
-			ids = append(ids, run.id())
-		}
-	}
-	return ids
-}
-
-// id uses the start only to tell the runs of one file apart.
-func (r JobRun) id() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
-
-// MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
-// a start since it has failed. A Compose service that may end is also due after a request since its success.
-func (u Unit) MayRunOnce() bool {
-	run := u.RunOf(u.Hash)
-	isFinal := run.Result == JobSucceeded && !u.Profile.Compose.MayEnd
-	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.Stored.Runs.Index
 }
 
 // requestRetry lets the launch of a job with Once=yes repeat a failed run, as a start request does for a launched one.
@@ -116,18 +44,18 @@ func (r *Registry) requestRetry(ctx context.Context, name string) error {
 		return err
 	}
 	u, err := r.Unit(ctx, name)
-	if err != nil || !u.Options.Once || u.DesiredState == Launched {
+	if err != nil || !u.Options.Once || u.DesiredState == record.Launched {
 		return err
 	}
 	return r.RequestStart(ctx, name)
 }
 
 // SetRun stores a run of a unit that the caller has just read. It fails if another run was stored since.
-func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
+func (r *Registry) SetRun(ctx context.Context, u record.Unit, run record.JobRun) (err error) {
 	if err := checkKey(u.Name, run.Machine); err != nil {
 		return err
 	}
-	next := jobRuns{Runs: []JobRun{run}}
+	next := jobRuns{Runs: []record.JobRun{run}}
 	for _, old := range u.Runs {
 		if old.Hash != run.Hash && len(next.Runs) < maxRuns {
 			next.Runs = append(next.Runs, old)
@@ -140,42 +68,4 @@ func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
 		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: u.Stored.Runs.Index}, 0)
 	}
 	return err
-}
-
-// judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.
-func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
-	// Each start of a unit that requires the job also starts the job, whose condition then skips it.
-	willSkip := s.Hash == u.Hash && (s.Sub == "condition" || s.Pending && s.Active == "inactive")
-	switch run := u.RunOf(u.Hash); {
-	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
-		return Verdict{Kind: Finished}
-	case u.Options.Once && v.Kind == Finished && run.IsOpen(): // a loss of the machine would still make it an interrupted one
-		return Verdict{Kind: Starting, Reason: "waits for the record of its run"}
-	case !u.Options.Once || v.Cause != CauseExit && v.Kind != Finished || run.IsOpen() || u.MayRunOnce():
-	case run.Result == JobSucceeded:
-		return Verdict{Kind: Finished}
-	default:
-		detail := "it has Once=yes, and its run has the result " + run.Result + "; fleetctl start or apply repeats it"
-		return failedWith(run.Result, detail)
-	}
-	return v
-}
-
-// failedRun reports a job that waits for its trigger after a failure. systemd forgets that in a move or a
-// reboot. The verdict stays OK, because they have not broken the job.
-func (l *Layout) failedRun(u UnitSummary) []Notice {
-	run := u.RunOf(u.Hash)
-	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
-		run = last
-	}
-	if !u.Profile.Job || u.Verdict.Kind != Waiting || run.IsOpen() || slices.Contains([]string{"", JobSucceeded, JobReleased, "exec-condition"}, run.Result) {
-		return nil
-	}
-	return []Notice{{
-		Code:    code.JobFailed,
-		Subject: u.Name,
-		Text:    fmt.Sprintf("the last run of %s has failed on %s (%s)", u.Name, l.MachineName(run.Machine), run.Result),
-		Advice:  fmt.Sprintf("To repeat it now, run on %s: systemctl start %s", l.MachineName(u.Machine), u.Profile.Service),
-		Problem: run.Result != JobInterrupted,
-	}}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -156,11 +157,11 @@ func (l keyLayout) parse(key string) path {
 func checkSegment(what, s string) error {
 	switch {
 	case s == "":
-		return invalidf("%s cannot be empty", what)
+		return record.Invalidf("%s cannot be empty", what)
 	case strings.HasPrefix(s, "_"):
-		return invalidf("%s cannot start in %q", what, "_")
+		return record.Invalidf("%s cannot start in %q", what, "_")
 	case s == "." || s == ".." || strings.Contains(s, "/"):
-		return invalidf("invalid %s: %q", what, s)
+		return record.Invalidf("invalid %s: %q", what, s)
 	}
 	return nil
 }

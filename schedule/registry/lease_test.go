@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -90,7 +91,7 @@ func TestPresenceLastsWhileItBeats(t *testing.T) {
 				t.Fatalf("%s: got %d machines, %v, want %d", when, len(m), err, want)
 			}
 		}
-		p, err := r.Join(ctx, registry.Machine{ID: "m1"}, "a", 10*time.Second)
+		p, err := r.Join(ctx, record.Machine{ID: "m1"}, "a", 10*time.Second)
 		ok(t, err)
 		for range 5 {
 			time.Sleep(6 * time.Second)
@@ -109,7 +110,7 @@ func TestPresenceLastsWhileItBeats(t *testing.T) {
 func TestEarlierProcessOfAMachineStops(t *testing.T) {
 	r := registry.New(openStore(t), registry.Config{})
 	ctx := t.Context()
-	m := registry.Machine{ID: "m1", Identity: "disk-1"}
+	m := record.Machine{ID: "m1", Identity: "disk-1"}
 	first, err := r.Join(ctx, m, "a", time.Minute)
 	ok(t, err)
 	second, err := r.Join(ctx, m, "b", time.Minute)
@@ -142,7 +143,7 @@ func (s *lossy) CompareAndSwap(ctx context.Context, key, value string, cond kv.C
 func TestBeatSurvivesALostAnswer(t *testing.T) {
 	store := &lossy{Store: openStore(t)}
 	r := registry.New(store, registry.Config{})
-	p, err := r.Join(t.Context(), registry.Machine{ID: "m1"}, "a", time.Minute)
+	p, err := r.Join(t.Context(), record.Machine{ID: "m1"}, "a", time.Minute)
 	ok(t, err)
 	store.lose = true
 	if err := p.Heartbeat(t.Context()); !errors.Is(err, kv.ErrOutcomeUnknown) {

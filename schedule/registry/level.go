@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -47,7 +48,7 @@ func (r *Registry) checkLevelWith(ctx context.Context, check func(level int) err
 		return err
 	}
 	if err := check(level); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	return nil
 }

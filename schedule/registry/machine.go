@@ -15,72 +15,10 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Machine describes a machine of the cluster. The machine publishes the description itself,
-// with Join.
-type Machine struct {
-	// ID is the content of /etc/machine-id.
-	ID string
-	// PublicIP is the address that is shown to users and that ssh connects to. The zero
-	// Addr if unknown.
-	PublicIP netip.Addr
-	// Metadata are labels by which units select machines. In a Machine that this
-	// package returns, they include the values of SetMetadata, and the map must not be
-	// modified.
-	Metadata map[string]string
-	// Facts are labels that the machine detects itself, such as "arch" and "podman" (the Podman
-	// version). Units select machines by them as by Metadata. If both have a key, Metadata
-	// wins.
-	Facts map[string]string
-	// Capabilities are the capabilities of fleet 1.0, such as DISABLE_ENGINE.
-	Capabilities map[string]bool
-	Version      string // of the agent
-	// Endpoint is the URL at which other machines reach the API of this machine, or "".
-	Endpoint string
-	// Capacity, Dedicated and PortRange have the same meaning as in schedule.Machine.
-	// Capacity does not include what the machine reserves for itself.
-	Capacity  *schedule.Resources
-	Dedicated string
-	PortRange [2]uint16
-	// State is the state that SetMachineState has set. Join ignores it.
-	State schedule.MachineState
-	// TTL is how long the machine stays registered after its last heartbeat. It is 0
-	// for a machine of fleet 1.0, which does not publish it. Join ignores it.
-	TTL time.Duration
-	// Identity distinguishes two machines that have the same ID by mistake. It must stay
-	// the same when the agent restarts. See Join.
-	Identity string
-	// Moves is true if the agent does the tasks of a Move. Package agent sets it.
-	Moves bool
-	// Supplies is true if the agent writes a Supply for its units. Package agent sets it.
-	Supplies bool
-	// Conditions tell what the machine cannot do now.
-	Conditions Conditions
-}
-
-// Schedulable returns the machine in the form that package schedule uses.
-func (m Machine) Schedulable() schedule.Machine {
-	labels := m.Metadata
-	if len(m.Facts) > 0 || m.Supplies {
-		labels = maps.Collect(maps.All(m.Facts))
-		maps.Copy(labels, m.Metadata)
-	}
-	if m.Supplies {
-		labels[idLabel] = m.ID
-	}
-	return schedule.Machine{
-		ID:        m.ID,
-		Metadata:  labels,
-		Capacity:  m.Capacity,
-		State:     m.State,
-		Dedicated: m.Dedicated,
-		PortRange: m.PortRange,
-		Unfit:     len(m.Conditions) > 0,
-	}
-}
-
-func (m Machine) equal(o Machine) bool {
+func equalMachines(m record.Machine, o record.Machine) bool {
 	return m.ID == o.ID && m.PublicIP == o.PublicIP && m.Version == o.Version && m.Endpoint == o.Endpoint && m.Identity == o.Identity &&
 		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL && m.Moves == o.Moves && m.Supplies == o.Supplies &&
 		maps.Equal(m.Conditions, o.Conditions) && maps.Equal(m.Metadata, o.Metadata) && maps.Equal(m.Facts, o.Facts) && maps.Equal(m.Capabilities, o.Capabilities) && sameCapacity(m.Capacity, o.Capacity)
@@ -113,7 +51,7 @@ type machineValue struct {
 	Supplies     bool           `json:",omitempty"`
 
 	Facts      map[string]string `json:",omitempty"`
-	Conditions Conditions        `json:",omitempty"`
+	Conditions record.Conditions `json:",omitempty"`
 }
 
 type capacityValue struct {
@@ -123,7 +61,7 @@ type capacityValue struct {
 	Counters map[string]int64 `json:",omitempty"`
 }
 
-func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
+func encodeMachine(m record.Machine, incarnation string, ttl time.Duration) string {
 	v := machineValue{
 		ID:           m.ID,
 		Metadata:     m.Metadata,
@@ -152,12 +90,12 @@ func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
 	return encode(v)
 }
 
-func decodeMachine(id, value string) (Machine, error) {
+func decodeMachine(id, value string) (record.Machine, error) {
 	var v machineValue
 	if err := json.Unmarshal([]byte(value), &v); err != nil {
-		return Machine{}, fmt.Errorf("machine %s: %w", id, err)
+		return record.Machine{}, fmt.Errorf("machine %s: %w", id, err)
 	}
-	m := Machine{
+	m := record.Machine{
 		ID:           id,
 		Metadata:     v.Metadata,
 		Facts:        v.Facts,
@@ -178,7 +116,7 @@ func decodeMachine(id, value string) (Machine, error) {
 		m.PortRange = *v.PortRange
 	}
 	if err := checkMachine(m); err != nil {
-		return Machine{}, err
+		return record.Machine{}, err
 	}
 	// Treat an invalid address as unknown: the machine can still run units.
 	m.PublicIP, _ = netip.ParseAddr(v.PublicIP)
@@ -187,7 +125,7 @@ func decodeMachine(id, value string) (Machine, error) {
 
 // checkMachine returns an error if the scheduler would refuse the machine, for example
 // because of a negative capacity.
-func checkMachine(m Machine) error {
+func checkMachine(m record.Machine) error {
 	return schedule.New(schedule.Options{}).SetMachine(m.Schedulable())
 }
 
@@ -213,14 +151,14 @@ type Registration struct {
 // ErrMachineExists, unless both registrations have the same non-empty Identity. This lets a
 // restarted agent replace its old registration immediately. The incarnation tells the processes
 // of one machine apart: pass new random text to each call.
-func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl time.Duration) (*Registration, error) {
+func (r *Registry) Join(ctx context.Context, m record.Machine, incarnation string, ttl time.Duration) (*Registration, error) {
 	if err := checkSegment("machine ID", m.ID); err != nil {
 		return nil, err
 	}
 	if err := checkMachine(m); err != nil {
-		return nil, &InvalidError{Err: err}
+		return nil, &record.InvalidError{Err: err}
 	}
-	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), incarnation: incarnation, name: m.Facts[nameFact]}
+	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), incarnation: incarnation, name: m.Facts[record.NameFact]}
 	var ev kv.Event
 	p, err := reg.renewLease(ctx, 0, ttl)
 	if err == nil {
@@ -239,7 +177,7 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 }
 
 // replace replaces the registration of an earlier process of the same machine.
-func (reg *Registration) replace(ctx context.Context, m Machine, life lifetime) (kv.Event, error) {
+func (reg *Registration) replace(ctx context.Context, m record.Machine, life lifetime) (kv.Event, error) {
 	key := reg.r.keys.machineObject(m.ID)
 	old, err := reg.r.read(ctx, key, false)
 	if errors.Is(err, kv.ErrKeyNotFound) {
@@ -318,7 +256,7 @@ func (reg *Registration) owns(value string) bool {
 // Update publishes a new description of the machine. It writes nothing if the description is unchanged.
 // An m.TTL other than 0 replaces the TTL, and with it the [Registration.Lease]. After an error, retry after the
 // next Heartbeat.
-func (reg *Registration) Update(ctx context.Context, m Machine) error {
+func (reg *Registration) Update(ctx context.Context, m record.Machine) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	p := *reg.presence.Load()
@@ -328,7 +266,7 @@ func (reg *Registration) Update(ctx context.Context, m Machine) error {
 		return nil
 	}
 	if err := checkMachine(m); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	if ttl != p.ttl {
 		var err error
@@ -340,7 +278,7 @@ func (reg *Registration) Update(ctx context.Context, m Machine) error {
 	if reg.inDoubt = reg.inDoubt || err != nil; err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
-	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[nameFact]
+	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[record.NameFact]
 	reg.presence.Store(&p)
 	reg.storeName(ctx)
 	return nil
@@ -368,7 +306,7 @@ func (reg *Registration) Leave(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.presence.Store(&presence{Lease: reg.Lease(), ttl: reg.presence.Load().ttl}) // the engine no longer relies on it
-	record, err := reg.r.deregister(ctx, reg.id, kv.Condition{PrevValue: reg.value}, EventMachineDown, "has shut down cleanly")
+	record, err := reg.r.deregister(ctx, reg.id, kv.Condition{PrevValue: reg.value}, record.EventMachineDown, "has shut down cleanly")
 	if err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
@@ -379,37 +317,9 @@ func (reg *Registration) Leave(ctx context.Context) error {
 // Deregister is like [Registration.Leave], for a machine that cannot do it itself. If its agent still
 // reaches the store, it registers again.
 func (r *Registry) Deregister(ctx context.Context, machine string) error {
-	record, err := r.deregister(ctx, machine, kv.Condition{}, EventMachineDown, "was removed from the cluster")
+	record, err := r.deregister(ctx, machine, kv.Condition{}, record.EventMachineDown, "was removed from the cluster")
 	record()
 	return err
-}
-
-// The names of machine states.
-const (
-	stateOpen     = "open"
-	stateCordoned = "cordoned"
-	stateDraining = "draining"
-)
-
-// FormatMachineState returns the name of a state: open, cordoned or draining.
-func FormatMachineState(s schedule.MachineState) string {
-	switch s {
-	case schedule.Cordoned:
-		return stateCordoned
-	case schedule.Draining:
-		return stateDraining
-	}
-	return stateOpen
-}
-
-// ParseMachineState returns the state with that name, or an [*InvalidError].
-func ParseMachineState(name string) (schedule.MachineState, error) {
-	for _, s := range []schedule.MachineState{schedule.Open, schedule.Cordoned, schedule.Draining} {
-		if FormatMachineState(s) == name {
-			return s, nil
-		}
-	}
-	return schedule.Open, invalidf("invalid machine state %q: expect %s, %s or %s", name, stateOpen, stateCordoned, stateDraining)
 }
 
 // SetMachineState opens, cordons or drains a machine. The state remains when the machine
@@ -426,16 +336,16 @@ func (r *Registry) SetMachineState(ctx context.Context, machine string, s schedu
 	if s == schedule.Open {
 		err = r.delete(ctx, key, kv.DeleteOptions{})
 	} else if err == nil {
-		_, err = r.set(ctx, key, FormatMachineState(s), 0)
+		_, err = r.set(ctx, key, record.FormatMachineState(s), 0)
 	}
 	if err == nil && s != schedule.Draining {
-		err = r.editDrain(ctx, machine, func(m *Move) { m.Dismissed = m.holdsBack() })
+		err = r.editDrain(ctx, machine, func(m *record.Move) { m.Dismissed = m.HoldsBack() })
 	}
 	return about("state of machine "+machine, err)
 }
 
 // Machines reads the registered machines, sorted by ID.
-func (r *Registry) Machines(ctx context.Context) ([]Machine, error) {
+func (r *Registry) Machines(ctx context.Context) ([]record.Machine, error) {
 	return readPart(ctx, r, (*Cache).Machines, r.keys.machines())
 }
 
@@ -446,7 +356,7 @@ var metadataName = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
 // metadata key.
 func CheckMetadata(machine, key string) error {
 	if checkSegment("machine ID", machine) != nil || checkSegment("metadata key", key) != nil || !metadataName.MatchString(key) {
-		return invalidf("machine metadata path invalid")
+		return record.Invalidf("machine metadata path invalid")
 	}
 	return nil
 }

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // ErrNoMoves means that some machines run a version without moves, see [Registry.CanMove].
@@ -22,26 +22,26 @@ func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch st
 	if err != nil {
 		return "", err
 	}
-	if !r.CanMove(slices.Collect(maps.Values(l.machines))) {
+	if !r.CanMove(slices.Collect(maps.Values(l.Machines))) {
 		return "", ErrNoMoves
 	}
 	present, err := r.Moves(ctx)
 	if err != nil {
 		return "", err
 	}
-	var all []Move
+	var all []record.Move
 	batch = rand.Text()
 	for i, name := range names {
-		switch m := l.members[name]; {
+		switch m := l.Members[name]; {
 		case m == nil:
 			return "", fmt.Errorf("unit %s: %w", name, ErrUnitNotFound)
-		case m.DesiredState != Launched:
-			return "", invalidf("unit %s is not launched", name)
-		case slices.ContainsFunc(present, func(o Move) bool { return o.Cause == MoveRestart && o.Units[0] == name && !o.Finished() }):
+		case m.DesiredState != record.Launched:
+			return "", record.Invalidf("unit %s is not launched", name)
+		case slices.ContainsFunc(present, func(o record.Move) bool { return o.Cause == record.MoveRestart && o.Units[0] == name && !o.Finished() }):
 			return "", fmt.Errorf("unit %s: %w", name, ErrMoveChanged)
 		case !slices.Contains(names[:i], name):
-			for _, id := range l.machinesOf(m) {
-				all = append(all, Move{Units: []string{name}, Cause: MoveRestart, From: id, To: id, Batch: batch, Wave: len(all)})
+			for _, id := range l.MachinesOf(m) {
+				all = append(all, record.Move{Units: []string{name}, Cause: record.MoveRestart, From: id, To: id, Batch: batch, Wave: len(all)})
 			}
 		}
 	}
@@ -62,14 +62,14 @@ func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
 	}
 	all, err := r.Moves(ctx)
 	named, isKnown := names[machine]
-	if err == nil && (!isKnown || named.Down) && !slices.ContainsFunc(all, func(m Move) bool { return m.From == machine }) {
-		return invalidf("machine %s is not registered", names.Of(machine))
+	if err == nil && (!isKnown || named.Down) && !slices.ContainsFunc(all, func(m record.Move) bool { return m.From == machine }) {
+		return record.Invalidf("machine %s is not registered", names.Of(machine))
 	}
 	for _, m := range all {
-		if m.Cause != MoveDrain || m.From != machine || m.Phase != MoveComplete || m.Dismissed || m.Volumes != nil { // data would be down a second time
+		if m.Cause != record.MoveDrain || m.From != machine || m.Phase != record.MoveComplete || m.Dismissed || m.Volumes != nil { // data would be down a second time
 			continue
 		}
-		if err := r.AddMove(ctx, Move{Units: m.Units, Cause: MoveReturn, From: m.To, To: machine}); err != nil && !errors.Is(err, ErrMoveChanged) {
+		if err := r.AddMove(ctx, record.Move{Units: m.Units, Cause: record.MoveReturn, From: m.To, To: machine}); err != nil && !errors.Is(err, ErrMoveChanged) {
 			return err
 		}
 		m.Dismissed = true
@@ -85,18 +85,18 @@ func (r *Registry) forgetDrain(ctx context.Context, machine string) error {
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
-	return r.editDrain(ctx, machine, func(m *Move) {
-		m.Keeps, m.Dismissed = nil, m.Phase != MoveComplete || state.Node.Value != stateDraining
+	return r.editDrain(ctx, machine, func(m *record.Move) {
+		m.Keeps, m.Dismissed = nil, m.Phase != record.MoveComplete || state.Node.Value != record.StateDraining
 	})
 }
 
 // DismissDrain forgets the finished moves of a machine's last drain, so that no unit returns to it.
 func (r *Registry) DismissDrain(ctx context.Context, machine string) error {
-	return r.editDrain(ctx, machine, func(m *Move) { m.Dismissed = true })
+	return r.editDrain(ctx, machine, func(m *record.Move) { m.Dismissed = true })
 }
 
 // editDrain changes the finished moves of a machine's last drain.
-func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*Move)) error {
+func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*record.Move)) error {
 	all, err := r.Moves(ctx)
 	for _, old := range all {
 		m := old
@@ -110,29 +110,4 @@ func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*Mov
 		}
 	}
 	return err
-}
-
-// Maintains reports whether the move is part of the last drain of a machine, or of the return after it.
-func (m Move) Maintains(machine string) bool {
-	if m.Group.Back != "" {
-		m.From = m.To
-	}
-	return !m.Dismissed && (m.Cause == MoveDrain && m.From == machine || m.Cause == MoveReturn && m.To == machine)
-}
-
-// Describe returns a sentence such as "drain of web.service from m1 to m2: starting". The function
-// returns the name of a machine.
-func (m Move) Describe(name func(id string) string) string {
-	where := "on " + name(m.From)
-	if m.To != m.From && m.To != "" {
-		where = "from " + name(m.From) + " to " + name(m.To)
-	}
-	var what []string
-	for _, v := range m.Volumes {
-		what = append(what, v.Name)
-	}
-	if m.Message == "" {
-		m.Message = m.Progress.describe(m.Phase)
-	}
-	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(append(what, m.Units...), ", "), where, m.Phase, m.Message), ": ")
 }

@@ -6,11 +6,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 func TestMachinesAreFoundByNameIDOrPrefix(t *testing.T) {
-	names := registry.Names{
+	names := record.Names{
 		"a1": {Name: "m1"}, "a12": {Name: "m2"}, "b1": {}, "db7": {Name: "web"}, "e1": {Name: "db"},
 		"b2": {Name: "m3", Down: true}, "f1": {Name: "m1", Down: true}, "f2": {Name: "a12", Down: true},
 	}
@@ -42,7 +43,7 @@ func TestMachinesAreFoundByNameIDOrPrefix(t *testing.T) {
 
 func TestNameIsTheHostNameOrTheShortIDAsText(t *testing.T) {
 	for host, want := range map[string]string{"m2": "m2", "grün": "grün", "": "01234567", "a\n\x1b[2J": `"a\n\x1b[2J"`} {
-		m := registry.Machine{ID: "0123456789abcdef", Facts: map[string]string{"hostname": host}}
+		m := record.Machine{ID: "0123456789abcdef", Facts: map[string]string{"hostname": host}}
 		if got := m.Name(); got != want {
 			t.Errorf("host name %q: got %s, want %s", host, got, want)
 		}
@@ -52,8 +53,8 @@ func TestNameIsTheHostNameOrTheShortIDAsText(t *testing.T) {
 func TestNameIsWrittenOnceAndOutlivesTheRegistration(t *testing.T) {
 	ctx, store := t.Context(), openStore(t)
 	r := registry.New(store, registry.Config{})
-	named := func(name string) registry.Machine {
-		return registry.Machine{ID: "0123456789", Identity: "x", Facts: map[string]string{"hostname": name}}
+	named := func(name string) record.Machine {
+		return record.Machine{ID: "0123456789", Identity: "x", Facts: map[string]string{"hostname": name}}
 	}
 	written := func() uint64 {
 		ev, err := store.Get(ctx, registry.DefaultPrefix+"machines/0123456789/name", kv.GetOptions{})
@@ -62,7 +63,7 @@ func TestNameIsWrittenOnceAndOutlivesTheRegistration(t *testing.T) {
 		}
 		return ev.Node.ModifiedIndex
 	}
-	check := func(after string, err error, want registry.NamedMachine) {
+	check := func(after string, err error, want record.NamedMachine) {
 		t.Helper()
 		names, readErr := r.Names(ctx)
 		if got := names["0123456789"]; err != nil || readErr != nil || got != want {
@@ -70,24 +71,24 @@ func TestNameIsWrittenOnceAndOutlivesTheRegistration(t *testing.T) {
 		}
 	}
 	_, err := r.Join(ctx, named("m1"), "first", time.Minute)
-	check("Join", err, registry.NamedMachine{Name: "m1"})
+	check("Join", err, record.NamedMachine{Name: "m1"})
 	first := written()
 	reg, err := r.Join(ctx, named("m1"), "second", time.Minute)
-	check("a restart", err, registry.NamedMachine{Name: "m1"})
+	check("a restart", err, record.NamedMachine{Name: "m1"})
 	if err := reg.Heartbeat(ctx); err != nil || written() != first {
 		t.Errorf("a restart and a heartbeat: got %v and a write at %d, want only the write at %d", err, written(), first)
 	}
-	check("Update and Leave", errors.Join(reg.Update(ctx, named("m2")), reg.Leave(ctx)), registry.NamedMachine{Name: "m2", Down: true})
+	check("Update and Leave", errors.Join(reg.Update(ctx, named("m2")), reg.Leave(ctx)), record.NamedMachine{Name: "m2", Down: true})
 	if o, err := r.Overview(ctx); err != nil || o.MachineName("0123456789") != "m2" || len(o.Machines) != 0 {
 		t.Errorf("Overview: got %q, %v, %v, want m2 and no machines", o.MachineName("0123456789"), o.Machines, err)
 	}
-	check("ForgetName", r.ForgetName(ctx, "0123456789"), registry.NamedMachine{})
+	check("ForgetName", r.ForgetName(ctx, "0123456789"), record.NamedMachine{})
 }
 
 func TestTheStatusTellsALostMachineFromOneWithItsName(t *testing.T) {
 	ctx, r := t.Context(), registry.New(openStore(t), registry.Config{})
 	for _, id := range []string{"old", "new"} {
-		reg, err := r.Join(ctx, registry.Machine{ID: id, Identity: id, Facts: map[string]string{"hostname": "m1"}}, id, time.Minute)
+		reg, err := r.Join(ctx, record.Machine{ID: id, Identity: id, Facts: map[string]string{"hostname": "m1"}}, id, time.Minute)
 		if err == nil && id == "old" {
 			err = reg.Leave(ctx)
 		}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -22,18 +24,18 @@ func TestDataGoesOnlyToAMachineOnWhichItsOwnerHasTheSameIDs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	layout := func() *registry.Layout {
+	layout := func() *layout.Layout {
 		l, err := reg.Layout(ctx)
 		check(err)
 		return l
 	}
 	for id, users := range map[string]string{"m1": "ann=1000,bob=1001", "m2": "bob=1000,ann=1001", "m3": "ann=1000,bob=1002"} {
 		facts := map[string]string{"hostname": id, "podman": "5.4.2", "btrfs": "yes", "owner-ids": users}
-		_, err := reg.Join(ctx, registry.Machine{ID: id, Facts: facts}, "1", time.Hour)
+		_, err := reg.Join(ctx, record.Machine{ID: id, Facts: facts}, "1", time.Hour)
 		check(err)
 	}
 	file, err := unit.Parse([]byte("[Container]\nImage=example.com/app\nVolume=rows:/rows\n[X-Fleet]\nOwner=ann"))
-	check(err, reg.CreateUnit(ctx, "db.container", file, registry.Launched), reg.Schedule(ctx, "db.container", "m1"))
+	check(err, reg.CreateUnit(ctx, "db.container", file, record.Launched), reg.Schedule(ctx, "db.container", "m1"))
 	l := layout()
 	check(reg.RecordVolumes(ctx, l, "db.container", "m1"), reg.RecordOwnerIDs(ctx, l, "db.container", "m1"))
 	wantRefusal := func(kind string, err error) {
@@ -49,17 +51,17 @@ func TestDataGoesOnlyToAMachineOnWhichItsOwnerHasTheSameIDs(t *testing.T) {
 	_, err = layout().PlanVolumeMove("rows", "m1", "m3")
 	check(err)
 
-	g := registry.VolumeGroup{ID: "g", Machine: "m1", Epoch: "e", Volumes: []unit.Volume{{Name: "rows"}}}
-	g.Holders = []registry.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1"}, {Machine: "m3", Snapshot: "g/snap-e-1-1"}}
-	check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *registry.VolumeGroup) error { *stored = g; return nil }))
+	g := record.VolumeGroup{ID: "g", Machine: "m1", Epoch: "e", Volumes: []unit.Volume{{Name: "rows"}}}
+	g.Holders = []record.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1"}, {Machine: "m3", Snapshot: "g/snap-e-1-1"}}
+	check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *record.VolumeGroup) error { *stored = g; return nil }))
 	_, err = layout().CheckHolder(g, "m2")
 	wantRefusal("a holder", err)
 	check(reg.Deregister(ctx, "m1"))
-	for _, cause := range []registry.MoveCause{registry.MoveFailover, registry.MoveRestore} {
+	for _, cause := range []record.MoveCause{record.MoveFailover, record.MoveRestore} {
 		_, err = layout().PlanGroupMove(g, cause, "m2")
 		wantRefusal(fmt.Sprint(cause), err)
 	}
-	if m, err := layout().PlanGroupMove(g, registry.MoveFailover, ""); err != nil || m.To != "m3" {
+	if m, err := layout().PlanGroupMove(g, record.MoveFailover, ""); err != nil || m.To != "m3" {
 		t.Errorf("an automatic fail-over: got %q and %v, want m3", m.To, err)
 	}
 }

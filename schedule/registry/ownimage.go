@@ -12,34 +12,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// LoadedImage is a name that stands for an image from an archive. While the cluster has the name, each unit
-// gets this image at its next apply, and no registry is asked.
-type LoadedImage struct {
-	Name  string     `json:"name"`
-	Image unit.Image `json:"image"`
-	// Time is the end of the load.
-	Time time.Time `json:"time"`
-}
-
-// Matches reports whether the name of an image in a unit means this image. Docker and Podman complete a short
-// name differently, so app, localhost/app:latest and docker.io/library/app are one name.
-func (l LoadedImage) Matches(name string) bool { return plainImageName(name) == plainImageName(l.Name) }
-
-func plainImageName(name string) string {
-	name = strings.TrimPrefix(name, "localhost/")
-	name = strings.TrimPrefix(name, "docker.io/")
-	name = strings.TrimPrefix(name, "library/")
-	if !strings.Contains(name[strings.LastIndex(name, "/")+1:], ":") {
-		name += ":latest"
-	}
-	return name
-}
-
 type loadedValue struct {
-	LoadedImage
+	record.LoadedImage
 	// Used is a recent time at which a unit had the name. It counts only if IsDated, as in Update.
 	Used    time.Time `json:"used"`
 	IsDated bool      `json:"dated,omitempty"`
@@ -53,20 +31,20 @@ const (
 )
 
 func (r *Registry) loadedKey(name string) string {
-	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(plainImageName(name)))))
+	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(record.PlainImageName(name)))))
 }
 
 // SetLoadedImage gives a name to an own image. It changes no unit.
-func (r *Registry) SetLoadedImage(ctx context.Context, l LoadedImage) error {
+func (r *Registry) SetLoadedImage(ctx context.Context, l record.LoadedImage) error {
 	if l.Name == "" || !l.Image.IsOwn() {
-		return invalidf("a loaded image needs a name and an ID")
+		return record.Invalidf("a loaded image needs a name and an ID")
 	}
 	level, err := r.Level(ctx)
 	if err != nil {
 		return err
 	}
 	if level < ownLevel {
-		return invalidf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", ownLevel, level)
+		return record.Invalidf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", ownLevel, level)
 	}
 	_, err = r.set(ctx, r.loadedKey(l.Name), encode(loadedValue{LoadedImage: l, Used: l.Time}), 0)
 	return err
@@ -79,13 +57,13 @@ func (r *Registry) RemoveLoadedImage(ctx context.Context, name string) error {
 		return err
 	}
 	if !exists {
-		return invalidf("no loaded image has the name %q, see: fleetctl image list", name)
+		return record.Invalidf("no loaded image has the name %q, see: fleetctl image list", name)
 	}
 	return r.delete(ctx, r.loadedKey(name), kv.DeleteOptions{})
 }
 
 // LoadedImages returns the loaded images, sorted by name.
-func (r *Registry) LoadedImages(ctx context.Context) (all []LoadedImage, _ error) {
+func (r *Registry) LoadedImages(ctx context.Context) (all []record.LoadedImage, _ error) {
 	dir, err := r.read(ctx, r.keys.key(loadedDir), false)
 	for _, n := range dir.Node.Nodes {
 		var v loadedValue
@@ -93,7 +71,7 @@ func (r *Registry) LoadedImages(ctx context.Context) (all []LoadedImage, _ error
 			all = append(all, v.LoadedImage)
 		}
 	}
-	slices.SortFunc(all, func(a, b LoadedImage) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b record.LoadedImage) int { return strings.Compare(a.Name, b.Name) })
 	return all, ignoreMissing(err)
 }
 
@@ -133,16 +111,16 @@ func decodeLoaded(n kv.Node) (v loadedValue) {
 }
 
 // ageLoaded renews or deletes one name.
-func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []Unit, now AgreedTime) error {
+func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit, now record.AgreedTime) error {
 	v := decodeLoaded(n)
-	isUsed := slices.ContainsFunc(units, func(u Unit) bool {
+	isUsed := slices.ContainsFunc(units, func(u record.Unit) bool {
 		return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
 	})
 	unchanged := kv.Condition{PrevIndex: n.ModifiedIndex}
 	switch {
 	case !v.Image.IsOwn():
 		return r.compareAndDelete(ctx, n.Key, unchanged)
-	case isUsed || !v.IsDated || isInFuture(v.Used, now.Now):
+	case isUsed || !v.IsDated || record.IsInFuture(v.Used, now.Now):
 		before := encode(v)
 		v.Used = now.Now
 		v.IsDated = true
@@ -152,7 +130,7 @@ func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []Unit, now A
 		return nil
 	}
 	text := "the loaded image " + v.Name + " is forgotten: no unit has had it for a week"
-	if err := r.RecordEvent(ctx, Event{ID: fmt.Sprint("end of ", n.Key, n.ModifiedIndex), Kind: EventData, Text: text}); err != nil {
+	if err := r.RecordEvent(ctx, record.Event{ID: fmt.Sprint("end of ", n.Key, n.ModifiedIndex), Kind: record.EventData, Text: text}); err != nil {
 		return err
 	}
 	return r.compareAndDelete(ctx, n.Key, unchanged)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -45,11 +46,11 @@ func TestALoadedNameGoesAWeekAfterItsLastUnit(t *testing.T) {
 			}
 		}
 		for _, name := range []string{"app:latest", "unused:latest"} {
-			check(reg.SetLoadedImage(ctx, registry.LoadedImage{Name: name, Image: ownImage, Time: time.Now()}))
+			check(reg.SetLoadedImage(ctx, record.LoadedImage{Name: name, Image: ownImage, Time: time.Now()}))
 		}
 		f, err := unit.Parse([]byte("[Container]\nImage=localhost/app\n"))
 		check(err)
-		check(reg.CreateUnit(ctx, "app.container", f, registry.Inactive))
+		check(reg.CreateUnit(ctx, "app.container", f, record.Inactive))
 		after(6, "app:latest unused:latest")
 		after(30, "app:latest")
 		check(reg.DestroyUnit(ctx, "app.container"))
@@ -72,7 +73,7 @@ func TestAnOwnImageNeedsAValidIDAndLevel6(t *testing.T) {
 		defer store.Close()
 		f, err := unit.Parse([]byte("[Container]\nImage=app\n[X-Images]\nOwn=" + c.line + "\n"))
 		if err == nil {
-			err = registry.New(store, registry.Config{Level: c.level}).CreateUnit(t.Context(), "app.container", f, registry.Inactive)
+			err = registry.New(store, registry.Config{Level: c.level}).CreateUnit(t.Context(), "app.container", f, record.Inactive)
 		}
 		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("Own=%s at level %d: got %v, want %s", c.line, c.level, err, c.want)

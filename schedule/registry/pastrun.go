@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // isRun reports whether a unit is from "fleetctl run". A user may give such a name to another unit, too.
@@ -26,7 +27,7 @@ func (r *Registry) dropRun(ctx context.Context, run string) error {
 		if !v.UsedBy(run) {
 			continue
 		}
-		_, err := r.updateVolume(ctx, v.Name, func(copies []Volume) ([]Volume, error) {
+		_, err := r.updateVolume(ctx, v.Name, func(copies []record.Volume) ([]record.Volume, error) {
 			for i := range copies {
 				copies[i].Users = usersAfterRun(copies, i, run)
 			}
@@ -41,16 +42,16 @@ func (r *Registry) dropRun(ctx context.Context, run string) error {
 
 // usersAfterRun returns the users of one copy without a run. If no other user binds the data as the run did, the
 // service of the run takes its place.
-func usersAfterRun(copies []Volume, index int, run string) []VolumeUser {
+func usersAfterRun(copies []record.Volume, index int, run string) []record.VolumeUser {
 	here := copies[index]
-	users := slices.DeleteFunc(slices.Clone(here.Users), func(u VolumeUser) bool { return u.Unit == run })
+	users := slices.DeleteFunc(slices.Clone(here.Users), func(u record.VolumeUser) bool { return u.Unit == run })
 	for _, heir := range here.Users {
-		bindsAsWell := func(u VolumeUser) bool { return heir.Free || !u.Free }
+		bindsAsWell := func(u record.VolumeUser) bool { return heir.Free || !u.Free }
 		if heir.Unit != run || slices.ContainsFunc(users, bindsAsWell) {
 			continue
 		}
 		heir.Unit = composefile.ServiceOfOneOff(run)
-		hasOtherCopy := func(c Volume) bool { return c.Machine != here.Machine && !c.Forgotten && c.UsedBy(heir.Unit) }
+		hasOtherCopy := func(c record.Volume) bool { return c.Machine != here.Machine && !c.Forgotten && c.UsedBy(heir.Unit) }
 		heir.Left = slices.ContainsFunc(copies, hasOtherCopy)
 		users = append(users, heir)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // lifetime ends a key: with a lease, or else after a TTL. The zero value means never.
@@ -86,7 +87,7 @@ func (reg *Registration) replaceLease(ctx context.Context, ttl time.Duration) (p
 }
 
 // PublishState is [Registry.PublishState] for a state that ends with the registration.
-func (reg *Registration) PublishState(ctx context.Context, s UnitState) error {
+func (reg *Registration) PublishState(ctx context.Context, s record.UnitState) error {
 	return reg.r.publishState(ctx, s, reg.lifetime())
 }
 
@@ -102,7 +103,7 @@ func (reg *Registration) SetLeaving(ctx context.Context, unit string) error {
 
 // Refresh keeps a published state, and the report of SetLaunched if launched is set. It writes each of
 // them again if it is gone. Otherwise it renews their TTLs; with a lease it only reads.
-func (reg *Registration) Refresh(ctx context.Context, s UnitState, launched bool) error {
+func (reg *Registration) Refresh(ctx context.Context, s record.UnitState, launched bool) error {
 	keep := func(key, value string) error {
 		if reg.Lease().ID == 0 {
 			return reg.r.refresh(ctx, key, reg.lifetime().ttl)
@@ -130,18 +131,18 @@ func (reg *Registration) Refresh(ctx context.Context, s UnitState, launched bool
 // and the states of its units. Its lease stays. If the machine is alive after all, its next heartbeat
 // brings it back, but its units may have moved.
 func (r *Registry) Evict(ctx context.Context, machine string) error {
-	record, err := r.deregister(ctx, machine, kv.Condition{}, EventMachineLost, "is lost: no other machine reaches it")
+	rec, err := r.deregister(ctx, machine, kv.Condition{}, record.EventMachineLost, "is lost: no other machine reaches it")
 	if err != nil {
 		return fmt.Errorf("evict machine %s: %w", machine, err)
 	}
 	var recording sync.WaitGroup // the next engine must not wait for it
-	recording.Go(record)
+	recording.Go(rec)
 	defer recording.Wait()
 	ev, err := r.read(ctx, r.keys.lease(), false)
 	if err == nil && decodeLeader(ev.Node.Value).Machine == machine {
 		err = r.compareAndDelete(ctx, r.keys.lease(), kv.Condition{PrevValue: ev.Node.Value})
 	}
-	var states []UnitState
+	var states []record.UnitState
 	if err == nil || conditionFailed(err) {
 		states, err = r.States(ctx, "")
 	}

@@ -5,17 +5,18 @@ import (
 	"maps"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // records holds the keys of a registry in decoded form. A key with an invalid value is
 // treated as missing, except the object of a unit: its error is in unitRecord.corrupt.
 type records struct {
-	units     map[string]*unitRecord          // by name
-	machines  map[string]*machineRecord       // by ID
-	states    map[string]map[string]UnitState // by unit and machine
-	rebalance *RebalanceRequest               // nil if there is none
-	volumes   map[string][]Volume             // by key; immutable values
+	units     map[string]*unitRecord                 // by name
+	machines  map[string]*machineRecord              // by ID
+	states    map[string]map[string]record.UnitState // by unit and machine
+	rebalance *RebalanceRequest                      // nil if there is none
+	volumes   map[string][]record.Volume             // by key; immutable values
 	holds     holds
 	moves     moves
 	groups    groupRecords
@@ -25,11 +26,11 @@ func newRecords() records {
 	return records{
 		units:    make(map[string]*unitRecord),
 		machines: make(map[string]*machineRecord),
-		states:   make(map[string]map[string]UnitState),
-		volumes:  make(map[string][]Volume),
-		groups:   groupRecords{byID: map[string]VolumeGroup{}},
+		states:   make(map[string]map[string]record.UnitState),
+		volumes:  make(map[string][]record.Volume),
+		groups:   groupRecords{byID: map[string]record.VolumeGroup{}},
 		holds:    make(holds),
-		moves:    moves{map[string]*Move{}, map[string][]*Move{}},
+		moves:    moves{map[string]*record.Move{}, map[string][]*record.Move{}},
 	}
 }
 
@@ -45,13 +46,13 @@ type unitRecord struct {
 	launched  string            // machine ID
 	pin       string            // machine ID
 	ports     map[string]string // by machine ID; immutable
-	rollout   *Rollout          // immutable; nil if there is none or its value is invalid
+	rollout   *record.Rollout   // immutable; nil if there is none or its value is invalid
 	start     uint64            // index of the start request, or 0
 	runs      jobRuns
-	guest     *Guest // immutable, and without Ports
+	guest     *record.Guest // immutable, and without Ports
 
 	application string
-	supplies    map[string]Supply // immutable; nil if there are none
+	supplies    map[string]record.Supply // immutable; nil if there are none
 
 	options *unit.Options // parsed from the unit file when first needed
 	profile *unit.Profile // valid if options is set
@@ -60,7 +61,7 @@ type unitRecord struct {
 // machineRecord holds the keys of one machine. The machine is registered if object is not
 // nil.
 type machineRecord struct {
-	object   *Machine
+	object   *record.Machine
 	metadata map[string]string // set at run time; overrides object.Metadata
 	state    string
 	name     string   // outlives object
@@ -129,7 +130,7 @@ func (r *records) setState(p path, n *kv.Node) {
 	if n != nil && p.field != "" && p.item == "" {
 		if s, err := decodeState(p.name, p.field, n.Value); err == nil {
 			if r.states[p.name] == nil {
-				r.states[p.name] = make(map[string]UnitState)
+				r.states[p.name] = make(map[string]record.UnitState)
 			}
 			r.states[p.name][p.field] = s
 			return
@@ -216,7 +217,7 @@ func (u *unitRecord) leaving() string {
 // unit, and with a guest, it depends on the machine. For the machine ID "", it returns the hash in
 // the unit's object key.
 func (u *unitRecord) hash(machine string) unit.Hash {
-	if u.guest.isOn(machine) {
+	if u.guest.IsOn(machine) {
 		return u.guest.Hash
 	}
 	if u.rollout != nil {
@@ -266,13 +267,13 @@ func (m *machineRecord) set(p path, n *kv.Node) {
 }
 
 // machine returns a registered machine with its metadata and state.
-func (r *records) machine(id string) (Machine, bool) {
+func (r *records) machine(id string) (record.Machine, bool) {
 	rec := r.machines[id]
 	if rec == nil || rec.object == nil {
-		return Machine{}, false
+		return record.Machine{}, false
 	}
 	m := *rec.object
-	m.State, _ = ParseMachineState(rec.state) // an unknown state is Open
+	m.State, _ = record.ParseMachineState(rec.state) // an unknown state is Open
 	m.Metadata = maps.Clone(m.Metadata)
 	for key, value := range rec.metadata {
 		if m.Metadata == nil {

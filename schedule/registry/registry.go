@@ -125,23 +125,6 @@ var (
 // errCorrupt marks a unit whose keys have invalid values.
 var errCorrupt = errors.New("cannot be read")
 
-// InvalidError reports an invalid argument, such as a unit name, unit file, state, machine
-// ID or metadata key. Some texts are exactly those of fleet 1.0, because scripts compare
-// them.
-type InvalidError struct {
-	Err error
-}
-
-// Error returns the text of Err.
-func (e *InvalidError) Error() string { return e.Err.Error() }
-
-// Unwrap returns Err.
-func (e *InvalidError) Unwrap() error { return e.Err }
-
-func invalidf(format string, args ...any) error {
-	return &InvalidError{Err: fmt.Errorf(format, args...)}
-}
-
 // about puts a subject such as "unit web.service" before the text of an error. It returns nil for nil.
 func about(subject string, err error) error {
 	if err == nil {

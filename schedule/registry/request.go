@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -38,9 +39,9 @@ func (r *Registry) Release(ctx context.Context, names []string) error {
 
 func checkHold(names []string) error {
 	if len(names) == 0 {
-		return invalidf("a hold needs a unit")
+		return record.Invalidf("a hold needs a unit")
 	}
-	return checkDesiredState(names[0], Inactive)
+	return checkDesiredState(names[0], record.Inactive)
 }
 
 // holds has the held units by the unit whose key names them.
@@ -73,7 +74,7 @@ func (h holds) has(name string) bool {
 // finished does not run again, but a Compose service does. A unit that is only loaded gets the current values of its secrets.
 func (r *Registry) RequestStart(ctx context.Context, name string) error {
 	if err := unit.CheckName(name); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	if err := r.checkExists(ctx, name); err != nil {
 		return err

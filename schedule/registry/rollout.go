@@ -12,73 +12,13 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// Rollout is the replacement of a launched unit's file. Registry.RollOut requests it, and the
-// engine carries it out. It stays in the registry until the next rollout of the unit.
-type Rollout struct {
-	Unit  string
-	State RolloutState
-	// New and Old are the hashes of the new and the old unit file.
-	New, Old unit.Hash
-	// Message is the reason of a failure, or what a pending rollout waits for.
-	Message string
-	// Machine is the ID of the machine on which the unit has failed, and Journal has the last log
-	// lines of the unit there. They are empty if the rollout has failed for another reason.
-	Machine string
-	Journal []string
-	// Machines tracks the rollout of a global unit, which proceeds machine by machine. It maps
-	// a machine ID to the hash of the file that this machine uses instead of Unit.Hash.
-	Machines map[string]unit.Hash
-	// Keeps are the units of the same group that worked before. They must work afterwards, too.
-	Keeps []string
-	// ID is set if the new file has secrets or images, which the agents fetch first. It is random.
-	ID string
-	// Failed is the time at which the unit itself has failed.
-	Failed time.Time
-	// Changed is the time of the last write in the states updating and failed.
-	Changed time.Time `json:"-"`
-	// IsUndo is true if the rollout takes back the one before it.
-	IsUndo bool `json:"-"`
-	// Links are those of the new file. They are nil if they are unchanged.
-	Links *unit.Links `json:"-"`
-
-	// Stored is for the registry.
-	Stored stored.Key `json:"-"`
-}
-
-// RolloutState is the state of a Rollout.
-type RolloutState string
-
-// The states of a rollout.
-const (
-	// RolloutPending: the unit waits until other units of its group are available.
-	RolloutPending RolloutState = "pending"
-	// RolloutUpdating: the unit gets its new file, or has not yet proved to work with it.
-	RolloutUpdating RolloutState = "updating"
-	// RolloutComplete: the unit works with its new file.
-	RolloutComplete RolloutState = "complete"
-	// RolloutFailed: the unit keeps its old file, or gets it back.
-	RolloutFailed RolloutState = "failed"
-)
-
-// RollingOut reports whether the engine has to work on a rollout of the unit. This includes a
-// failed rollout whose old file is not yet back.
-func (u Unit) RollingOut() bool {
-	r := u.Rollout
-	switch {
-	case r == nil || r.State == RolloutComplete:
-		return false
-	case r.State != RolloutFailed || len(r.Machines) > 0:
-		return true
-	}
-	return u.Hash == r.New && r.New != r.Old
-}
-
 // rolloutValue is the value of a rollout's key.
 type rolloutValue struct {
-	State    RolloutState
+	State    record.RolloutState
 	New, Old string
 	Message  string            `json:",omitempty"`
 	Machine  string            `json:",omitempty"`
@@ -92,7 +32,7 @@ type rolloutValue struct {
 	Undo     bool              `json:",omitempty"`
 }
 
-func (r Rollout) encode() string {
+func encodeRollout(r record.Rollout) string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
 	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.Links, r.ID, r.Failed
 	v.Changed = r.Changed
@@ -108,12 +48,12 @@ func (r Rollout) encode() string {
 }
 
 // decodeRollout returns nil if the value is invalid.
-func decodeRollout(name string, n kv.Node) *Rollout {
+func decodeRollout(name string, n kv.Node) *record.Rollout {
 	var v rolloutValue
 	if json.Unmarshal([]byte(n.Value), &v) != nil {
 		return nil
 	}
-	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}}
+	r := &record.Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}}
 	r.Keeps, r.Links, r.ID, r.Failed = v.Keeps, v.Links, v.ID, v.Failed
 	r.Stored = keyOf(&n)
 	r.Changed = v.Changed
@@ -142,7 +82,7 @@ func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error
 }
 
 func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUndo bool) error {
-	if _, err := r.writeFile(ctx, name, f, Launched); err != nil {
+	if _, err := r.writeFile(ctx, name, f, record.Launched); err != nil {
 		return err
 	}
 	mustBind, err := r.mustBindState(ctx, name, f)
@@ -157,7 +97,7 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 		if err != nil {
 			return err
 		}
-		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash, IsUndo: isUndo}
+		next := record.Rollout{Unit: name, State: record.RolloutPending, New: f.Hash(), Old: u.Hash, IsUndo: isUndo}
 		if links := u.Stored.Provenance.ProfileOf(name, f).Links; !stored.SameLinks(links, u.Profile.Links) {
 			next.Links = &links
 		}
@@ -170,7 +110,7 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 		}
 		if u.RollingOut() {
 			next.Old, next.Machines, next.Keeps = u.Rollout.Old, u.Rollout.Machines, u.Rollout.Keeps
-			if expected = u.Rollout.New; u.Rollout.State == RolloutFailed {
+			if expected = u.Rollout.New; u.Rollout.State == record.RolloutFailed {
 				expected = u.Rollout.Old
 			}
 		}
@@ -200,9 +140,9 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	}
 	switch {
 	case u.Rollout == nil || u.Rollout.Old == u.Rollout.New:
-		return invalidf("unit %s has no previous file", name)
-	case u.Rollout.State == RolloutFailed:
-		return invalidf("rollout of unit %s has failed, so the unit keeps its previous file", name)
+		return record.Invalidf("unit %s has no previous file", name)
+	case u.Rollout.State == record.RolloutFailed:
+		return record.Invalidf("rollout of unit %s has failed, so the unit keeps its previous file", name)
 	}
 	f, err := r.File(ctx, u.Rollout.Old)
 	if err != nil {
@@ -212,11 +152,11 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 }
 
 // rolloutBefore returns a rollout that gave another instance the file of u before u was created, or nil.
-func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) {
+func (r *Registry) rolloutBefore(ctx context.Context, u record.Unit) (*record.Rollout, error) {
 	all, err := r.Units(ctx)
 	for _, other := range all {
 		past := other.Rollout
-		if past != nil && past.State == RolloutComplete && past.New == u.Hash && past.Stored.Index < u.Created && unit.Name(other.Name).Template() == unit.Name(u.Name).Template() {
+		if past != nil && past.State == record.RolloutComplete && past.New == u.Hash && past.Stored.Index < u.Created && unit.Name(other.Name).Template() == unit.Name(u.Name).Template() {
 			return past, nil
 		}
 	}
@@ -225,20 +165,20 @@ func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) 
 
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
 // has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
-func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
-	if next.IsUndo && next.State == RolloutComplete { // first, because a client may scale as soon as the undo is complete
+func (r *Registry) SetRollout(ctx context.Context, next record.Rollout) error {
+	if next.IsUndo && next.State == record.RolloutComplete { // first, because a client may scale as soon as the undo is complete
 		if err := r.takeBackTemplate(ctx, next); err != nil {
 			return err
 		}
 	}
 	key := r.keys.rollout(next.Unit)
 	next.Changed = time.Time{}
-	if next.State == RolloutUpdating || next.State == RolloutFailed {
+	if next.State == record.RolloutUpdating || next.State == record.RolloutFailed {
 		next.Changed = time.Now().UTC()
 	}
 	var err error
 	if next.Stored.Index == 0 {
-		if _, err = r.create(ctx, key, next.encode(), 0); err == nil {
+		if _, err = r.create(ctx, key, encodeRollout(next), 0); err == nil {
 			// Delete the key again if the unit was just destroyed. Otherwise a later unit with
 			// the same name would inherit the rollout.
 			if err = r.checkExists(ctx, next.Unit); err != nil {
@@ -246,7 +186,7 @@ func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 			}
 		}
 	} else {
-		_, err = r.compareAndSwap(ctx, key, next.encode(), kv.Condition{PrevIndex: next.Stored.Index}, 0)
+		_, err = r.compareAndSwap(ctx, key, encodeRollout(next), kv.Condition{PrevIndex: next.Stored.Index}, 0)
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
 		err = ErrRolloutChanged
@@ -311,12 +251,12 @@ func (r *Registry) File(ctx context.Context, h unit.Hash) (*unit.File, error) {
 }
 
 // Rollouts reads the last rollout of each unit, sorted by unit.
-func (r *Registry) Rollouts(ctx context.Context) ([]Rollout, error) {
+func (r *Registry) Rollouts(ctx context.Context) ([]record.Rollout, error) {
 	loaded, err := r.readRecords(ctx, r.keys.units())
 	if err != nil {
 		return nil, err
 	}
-	var list []Rollout
+	var list []record.Rollout
 	for _, name := range slices.Sorted(maps.Keys(loaded.units)) {
 		if rec := loaded.units[name]; rec.object != nil && rec.rollout != nil {
 			list = append(list, *rec.rollout)

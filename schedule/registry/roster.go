@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // This file records the events of machines. Each is recorded once, also if the engine's leader changes:
@@ -33,11 +34,11 @@ type rosterEntry struct {
 	TTL          int64 `json:",omitempty"` // milliseconds
 }
 
-func (e rosterEntry) event(id string, kind EventKind, text string) Event {
-	return Event{Kind: kind, Machine: id, MachineName: e.Name, Text: e.Name + " " + text, Problem: kind == EventMachineLost}
+func (e rosterEntry) event(id string, kind record.EventKind, text string) record.Event {
+	return record.Event{Kind: kind, Machine: id, MachineName: e.Name, Text: e.Name + " " + text, Problem: kind == record.EventMachineLost}
 }
 
-func (e rosterEntry) departure(id string, kind EventKind, text string) Event {
+func (e rosterEntry) departure(id string, kind record.EventKind, text string) record.Event {
 	event := e.event(id, kind, text)
 	event.ID = fmt.Sprint("gone ", id, " ", e.Registration)
 	return event
@@ -57,7 +58,7 @@ func (r *Registry) HasSeen(ctx context.Context, machine string) (bool, error) {
 
 // deregister deletes the registration of a machine, if it meets the condition. The returned function
 // records the event, and only logs a failure.
-func (r *Registry) deregister(ctx context.Context, id string, cond kv.Condition, kind EventKind, text string) (record func(), err error) {
+func (r *Registry) deregister(ctx context.Context, id string, cond kv.Condition, kind record.EventKind, text string) (rec func(), err error) {
 	if err := checkSegment("machine ID", id); err != nil {
 		return func() {}, err
 	}
@@ -76,7 +77,7 @@ func (r *Registry) deregister(ctx context.Context, id string, cond kv.Condition,
 			return
 		}
 		m, _ := decodeMachine(id, ev.PrevNode.Value)
-		event := rosterEntry{Name: nameOf(m.Facts[nameFact], id), Registration: ev.PrevNode.CreatedIndex}.departure(id, kind, text)
+		event := rosterEntry{Name: record.NameOf(m.Facts[record.NameFact], id), Registration: ev.PrevNode.CreatedIndex}.departure(id, kind, text)
 		event.Time = at
 		if err := r.RecordEvent(ctx, event); err != nil {
 			r.log.Warn("failed to record an event", "event", event.Text, "err", err)
@@ -128,27 +129,27 @@ func (r *Registry) RecordMachines(ctx context.Context, at time.Time, wasDeleted 
 }
 
 // machineEvents returns the events between two entries. The version identifies the older entry.
-func machineEvents(id string, before, now rosterEntry, version uint64, wasDeleted bool) (all []Event) {
+func machineEvents(id string, before, now rosterEntry, version uint64, wasDeleted bool) (all []record.Event) {
 	switch {
 	case before.Registration == 0 || before.Registration == now.Registration:
 	case wasDeleted: // by a version that records no events
-		all = append(all, before.departure(id, EventMachineDown, "has left the cluster"))
+		all = append(all, before.departure(id, record.EventMachineDown, "has left the cluster"))
 	case before.TTL == 0:
-		all = append(all, before.departure(id, EventMachineLost, "is lost: it sends no heartbeat"))
+		all = append(all, before.departure(id, record.EventMachineLost, "is lost: it sends no heartbeat"))
 	default:
-		all = append(all, before.departure(id, EventMachineLost, fmt.Sprint("is lost: it has sent no heartbeat for ", time.Duration(before.TTL)*time.Millisecond)))
+		all = append(all, before.departure(id, record.EventMachineLost, fmt.Sprint("is lost: it has sent no heartbeat for ", time.Duration(before.TTL)*time.Millisecond)))
 	}
 	if now.Registration != 0 && now.Registration != before.Registration {
-		up := now.event(id, EventMachineUp, "is up again")
+		up := now.event(id, record.EventMachineUp, "is up again")
 		if before.Name == "" {
-			up = now.event(id, EventMachineUp, "is up")
+			up = now.event(id, record.EventMachineUp, "is up")
 		}
 		up.ID = fmt.Sprint("up ", id, " ", now.Registration)
 		all = append(all, up)
 	}
-	if now.State != before.State && (before.State != "" || now.State != stateOpen) {
-		changed := now.event(id, EventMachineState, "is "+now.State)
-		if now.State == stateOpen {
+	if now.State != before.State && (before.State != "" || now.State != record.StateOpen) {
+		changed := now.event(id, record.EventMachineState, "is "+now.State)
+		if now.State == record.StateOpen {
 			changed.Text = now.Name + " takes units again"
 		}
 		changed.ID = fmt.Sprint(now.State, " ", id, " ", version)
@@ -170,10 +171,10 @@ func (r *Registry) presentRoster(ctx context.Context) (map[string]rosterEntry, e
 					e = rosterEntry{Name: m.Name(), Registration: n.CreatedIndex, TTL: m.TTL.Milliseconds()}
 				}
 			case machineStateKey:
-				state, _ = ParseMachineState(n.Value)
+				state, _ = record.ParseMachineState(n.Value)
 			}
 		}
-		if e.State = FormatMachineState(state); e.Registration != 0 {
+		if e.State = record.FormatMachineState(state); e.Registration != 0 {
 			all[id] = e
 		}
 	}
@@ -196,5 +197,5 @@ func (r *Registry) children(ctx context.Context, dir string) (map[string]kv.Node
 // MachineName is like [Names.Of], but reads only one key. Without the store, it returns the abbreviated ID.
 func (r *Registry) MachineName(ctx context.Context, id string) string {
 	ev, _ := r.read(ctx, r.keys.machineName(id), false)
-	return nameOf(ev.Node.Value, id)
+	return record.NameOf(ev.Node.Value, id)
 }

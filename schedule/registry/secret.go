@@ -15,12 +15,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// MaxSecretBytes is the largest size of a secret. systemd allows 1 MiB for all credentials of a
-// unit.
-const MaxSecretBytes = 512 << 10
 
 // minSecretKey is the shortest Config.SecretKey, in bytes.
 const minSecretKey = 22
@@ -32,12 +29,12 @@ func (r *Registry) SetSecret(ctx context.Context, name string, value []byte) err
 	if err != nil {
 		return err
 	}
-	if len(value) == 0 || len(value) > MaxSecretBytes {
-		return invalidf("secret %s must have 1 to %d bytes", name, MaxSecretBytes)
+	if len(value) == 0 || len(value) > record.MaxSecretBytes {
+		return record.Invalidf("secret %s must have 1 to %d bytes", name, record.MaxSecretBytes)
 	}
 	if name == LoginSecret {
 		if err := checkLogin(value); err != nil {
-			return invalidf("secret %s %w. Make it with: podman login --authfile FILE REGISTRY", name, err)
+			return record.Invalidf("secret %s %w. Make it with: podman login --authfile FILE REGISTRY", name, err)
 		}
 	}
 	_, err = r.set(ctx, r.keys.key(secretsDir, name), base64.StdEncoding.EncodeToString(aead.Seal(nil, nil, value, nil)), 0)
@@ -52,7 +49,7 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 	}
 	ev, err := r.read(ctx, r.keys.key(secretsDir, name), false)
 	if errors.Is(err, kv.ErrKeyNotFound) {
-		return nil, invalidf("secret %s does not exist: create it with fleetctl secret set", name)
+		return nil, record.Invalidf("secret %s does not exist: create it with fleetctl secret set", name)
 	}
 	if err != nil {
 		return nil, err
@@ -62,36 +59,28 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 		value, err = aead.Open(nil, nil, value, nil)
 	}
 	if err != nil {
-		return nil, invalidf("secret %s is damaged, or was encrypted with another key: %w", name, err)
+		return nil, record.Invalidf("secret %s is damaged, or was encrypted with another key: %w", name, err)
 	}
 	return value, nil
 }
 
-// SecretComparison is the result of [Registry.CompareSecret].
-type SecretComparison struct {
-	// IsStored is true if the secret has the value.
-	IsStored bool `json:"isStored"`
-	// Fingerprint is equal for equal names and values. Without Config.SecretKey, it does not help to guess the value.
-	Fingerprint string `json:"fingerprint"`
-}
-
 // CompareSecret compares a value with a secret, which may be missing. It changes nothing.
-func (r *Registry) CompareSecret(ctx context.Context, name string, value []byte) (SecretComparison, error) {
+func (r *Registry) CompareSecret(ctx context.Context, name string, value []byte) (record.SecretComparison, error) {
 	if _, err := r.secretCipher(name); err != nil {
-		return SecretComparison{}, err
+		return record.SecretComparison{}, err
 	}
 	stored, err := r.Secret(ctx, name)
-	if _, isUnreadable := errors.AsType[*InvalidError](err); err != nil && !isUnreadable {
-		return SecretComparison{}, err
+	if _, isUnreadable := errors.AsType[*record.InvalidError](err); err != nil && !isUnreadable {
+		return record.SecretComparison{}, err
 	}
 	isStored := err == nil && hmac.Equal(stored, value)
 	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet fingerprint "+name, 32)
 	if err != nil {
-		return SecretComparison{}, err
+		return record.SecretComparison{}, err
 	}
 	mac := hmac.New(sha256.New, key)
 	mac.Write(value)
-	return SecretComparison{IsStored: isStored, Fingerprint: hex.EncodeToString(mac.Sum(nil)[:12])}, nil
+	return record.SecretComparison{IsStored: isStored, Fingerprint: hex.EncodeToString(mac.Sum(nil)[:12])}, nil
 }
 
 // HasSecret reports whether a secret exists.
@@ -121,14 +110,8 @@ func (r *Registry) WatchSecrets(ctx context.Context, changed func()) {
 	}
 }
 
-// SecretUse is the name of a secret with the units that need it.
-type SecretUse struct {
-	Name  string   `json:"name"`
-	Units []string `json:"units,omitempty"` // loaded or launched
-}
-
 // Secrets lists the secrets without their values, sorted by name.
-func (r *Registry) Secrets(ctx context.Context) ([]SecretUse, error) {
+func (r *Registry) Secrets(ctx context.Context) ([]record.SecretUse, error) {
 	dir, err := r.read(ctx, r.keys.key(secretsDir), false)
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return nil, err
@@ -137,11 +120,11 @@ func (r *Registry) Secrets(ctx context.Context) ([]SecretUse, error) {
 	if err != nil {
 		return nil, err
 	}
-	var all []SecretUse
+	var all []record.SecretUse
 	for _, n := range dir.Node.Nodes {
-		use := SecretUse{Name: kv.Base(n.Key)}
+		use := record.SecretUse{Name: kv.Base(n.Key)}
 		for _, u := range units {
-			if u.DesiredState != Inactive && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), use.Name) {
+			if u.DesiredState != record.Inactive && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), use.Name) {
 				use.Units = append(use.Units, u.Name)
 			}
 		}
@@ -157,11 +140,11 @@ func (r *Registry) RemoveSecret(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	switch i := slices.IndexFunc(all, func(s SecretUse) bool { return s.Name == name }); {
+	switch i := slices.IndexFunc(all, func(s record.SecretUse) bool { return s.Name == name }); {
 	case i < 0:
-		return invalidf("secret %s does not exist", name)
+		return record.Invalidf("secret %s does not exist", name)
 	case len(all[i].Units) > 0:
-		return invalidf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
+		return record.Invalidf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
 	}
 	return r.delete(ctx, r.keys.key(secretsDir, name), kv.DeleteOptions{})
 }
@@ -187,10 +170,10 @@ func (r *Registry) RekeySecrets(ctx context.Context, newKey string) error {
 // to another name.
 func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
 	if err := unit.CheckSecretName(name); err != nil {
-		return nil, &InvalidError{err}
+		return nil, &record.InvalidError{err}
 	}
 	if !r.hasSecretKey() {
-		return nil, invalidf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
+		return nil, record.Invalidf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
 	}
 	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet secret "+name, 32)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -31,7 +32,7 @@ func TestAnEarlierUnitKeepsIgnoringTheOptionsOfServices(t *testing.T) {
 		u, errRead := r.Unit(ctx, name)
 		data, errEncode := r.EncodeAssignment(registry.Assignment{name: {Unit: u}}, nil)
 		saved, errDecode := r.DecodeAssignment(data)
-		for _, u := range []registry.Unit{u, saved[name].Unit} {
+		for _, u := range []record.Unit{u, saved[name].Unit} {
 			if err := errors.Join(err, errRead, errEncode, errDecode); err != nil || u.Hash != f.Hash() || u.Options.AtMostOnce != lease {
 				t.Fatalf("got the file %s with the lease %v, %v, want %s with %v", u.Hash.Short(), u.Options.AtMostOnce, err, f.Hash().Short(), lease)
 			}
@@ -59,8 +60,8 @@ func TestOnlyAStoredUnitMayHaveAnInvalidAllowFrom(t *testing.T) {
 	} {
 		ctx, store, f := t.Context(), openStore(t), fleetFile(t, options)
 		r := registry.New(store, registry.Config{})
-		err := r.CreateUnit(ctx, "new.service", f, registry.Launched)
-		if _, ok := errors.AsType[*registry.InvalidError](err); !ok || !strings.Contains(err.Error(), want) {
+		err := r.CreateUnit(ctx, "new.service", f, record.Launched)
+		if _, ok := errors.AsType[*record.InvalidError](err); !ok || !strings.Contains(err.Error(), want) {
 			t.Errorf("a new unit with %q: got %v, want %s", options, err, want)
 		}
 
@@ -86,8 +87,8 @@ func TestARestrictionOfOneInstanceHoldsForItsService(t *testing.T) {
 	} {
 		ctx, r := t.Context(), registry.New(openStore(t), registry.Config{})
 		const routes = "Ports=8080\nExpose=80\nHost=a.example\n"
-		err1 := r.CreateUnit(ctx, "web@1.service", fleetFile(t, routes+c[0]), registry.Launched)
-		err2 := r.CreateUnit(ctx, "web@2.service", fleetFile(t, routes+c[1]), registry.Launched)
+		err1 := r.CreateUnit(ctx, "web@1.service", fleetFile(t, routes+c[0]), record.Launched)
+		err2 := r.CreateUnit(ctx, "web@2.service", fleetFile(t, routes+c[1]), record.Launched)
 		cache, err := r.Follow(ctx, registry.Scope{States: true})
 		if err := errors.Join(err, err1, err2); err != nil {
 			t.Fatal(err)
@@ -103,7 +104,7 @@ func TestARestrictionOfOneInstanceHoldsForItsService(t *testing.T) {
 func TestOnlyOneMachineHasTheLeaseOfAUnit(t *testing.T) {
 	ctx, r := t.Context(), registry.New(openStore(t), registry.Config{})
 	lease := func(id, identity string) *registry.UnitLease {
-		return r.UnitLease("db.service", registry.Machine{ID: id, Identity: identity, Facts: map[string]string{"hostname": id}})
+		return r.UnitLease("db.service", record.Machine{ID: id, Identity: identity, Facts: map[string]string{"hostname": id}})
 	}
 	first, restarted, clone, other := lease("m1", "a"), lease("m1", "a"), lease("m1", "b"), lease("m2", "c")
 	keep := func(l *registry.UnitLease, holder string) {

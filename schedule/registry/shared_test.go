@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -53,7 +54,7 @@ func TestCachesWithStatesShareTheirWatchesButNotTheirChanges(t *testing.T) {
 		defer mem.Close()
 		store := &laggingStore{Store: mem}
 		r, other := registry.New(store, registry.Config{}), registry.New(mem, registry.Config{})
-		ok(t, other.CreateUnit(t.Context(), "a.service", parse(t, sleeper), registry.Loaded))
+		ok(t, other.CreateUnit(t.Context(), "a.service", parse(t, sleeper), record.Loaded))
 		ctx, endFirst := context.WithCancel(t.Context())
 		first, err := r.Follow(ctx, registry.Scope{States: true})
 		ok(t, err)
@@ -62,7 +63,7 @@ func TestCachesWithStatesShareTheirWatchesButNotTheirChanges(t *testing.T) {
 
 		second, err := r.Follow(t.Context(), registry.Scope{States: true})
 		ok(t, err)
-		ok(t, other.CreateUnit(t.Context(), "b.service", parse(t, sleeper), registry.Loaded))
+		ok(t, other.CreateUnit(t.Context(), "b.service", parse(t, sleeper), record.Loaded))
 		expect(t, "second cache", changes(second), "units[a.service b.service] machines[] states[]")
 		expect(t, "first cache", changes(first), "units[b.service] machines[] states[]")
 		expect(t, "watches", fmt.Sprint(store.watches.Load()), fmt.Sprint(watches))
@@ -83,11 +84,11 @@ func TestASharedCacheNeverGoesBackInTime(t *testing.T) {
 			defer mem.Close()
 			store.Store = mem
 			ctx, r, other := t.Context(), registry.New(store, registry.Config{}), registry.New(mem, registry.Config{})
-			ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Inactive))
+			ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), record.Inactive))
 			first := follow(t, r, registry.Scope{States: true})
 			defer first.Close()
-			ok(t, other.SetDesiredState(ctx, "a.service", registry.Loaded))
-			launch := func() { ok(t, other.SetDesiredState(ctx, "a.service", registry.Launched)) }
+			ok(t, other.SetDesiredState(ctx, "a.service", record.Loaded))
+			launch := func() { ok(t, other.SetDesiredState(ctx, "a.service", record.Launched)) }
 			if store.read > 0 {
 				time.AfterFunc(store.read/2, launch) // the watch overtakes the read
 			} else {
@@ -113,7 +114,7 @@ func TestTheLoopOfThePackageCommentEndsWithItsContext(t *testing.T) {
 		file := parse(t, sleeper)
 		var err error
 		reg := registry.New(store, registry.Config{})
-		err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
+		err = reg.CreateUnit(ctx, "hello.service", file, record.Launched)
 		ok(t, err)
 
 		cache, err := reg.Follow(ctx, registry.Scope{})

@@ -5,24 +5,14 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// scaleSection has the number of instances of a template. Only package deploy writes it.
-const scaleSection = "X-Scale"
-
-func isScaleOption(o unit.Option) bool { return o.Section == scaleSection }
-
-// contentOf returns a file without the sections that scaling and a pull have added.
-func contentOf(f *unit.File) []unit.Option {
-	return slices.DeleteFunc(f.WithImages(nil).Options(), isScaleOption)
-}
-
-func haveSameContent(a, b *unit.File) bool { return slices.Equal(contentOf(a), contentOf(b)) }
-
 // takeBackTemplate gives a template the file to which an undo has returned its last instance. Otherwise a new
 // instance would get the undone file. The template keeps its number of instances. A retry is safe.
-func (r *Registry) takeBackTemplate(ctx context.Context, undo Rollout) error {
+func (r *Registry) takeBackTemplate(ctx context.Context, undo record.Rollout) error {
 	if unit.Name(undo.Unit).Instance() == "" || undo.Old == undo.New {
 		return nil
 	}
@@ -31,7 +21,7 @@ func (r *Registry) takeBackTemplate(ctx context.Context, undo Rollout) error {
 		return err
 	}
 	name := unit.Name(undo.Unit).Template()
-	i := slices.IndexFunc(all, func(u Unit) bool { return u.Name == name })
+	i := slices.IndexFunc(all, func(u record.Unit) bool { return u.Name == name })
 	if i < 0 || !isLastToReturn(undo, all[i], all) {
 		return nil
 	}
@@ -40,7 +30,7 @@ func (r *Registry) takeBackTemplate(ctx context.Context, undo Rollout) error {
 	if err != nil {
 		return about("unit "+undo.Unit, err)
 	}
-	if !haveSameContent(template.File, undone) {
+	if !layout.HaveSameContent(template.File, undone) {
 		return nil
 	}
 	restored, err := r.File(ctx, undo.New)
@@ -48,7 +38,7 @@ func (r *Registry) takeBackTemplate(ctx context.Context, undo Rollout) error {
 		return about("unit "+undo.Unit, err)
 	}
 	err = r.swapTemplate(ctx, template, withBuiltImages(restored, undone, template.File))
-	if _, isInvalid := errors.AsType[*InvalidError](err); isInvalid { // a retry would hold up the undo for ever
+	if _, isInvalid := errors.AsType[*record.InvalidError](err); isInvalid { // a retry would hold up the undo for ever
 		r.log.Warn("template keeps its file after an undo", "unit", name, "err", err)
 		return nil
 	}
@@ -56,14 +46,14 @@ func (r *Registry) takeBackTemplate(ctx context.Context, undo Rollout) error {
 }
 
 // isLastToReturn reports whether no other instance runs the file of the template, or may still go back to it.
-func isLastToReturn(undo Rollout, template Unit, all []Unit) bool {
+func isLastToReturn(undo record.Rollout, template record.Unit, all []record.Unit) bool {
 	for _, u := range all {
 		switch {
-		case u.Name == undo.Unit || !areSiblings(u.Name, undo.Unit):
-		case u.DesiredState != Launched:
+		case u.Name == undo.Unit || !layout.AreSiblings(u.Name, undo.Unit):
+		case u.DesiredState != record.Launched:
 		case u.RollingOut():
 			return false
-		case u.Hash != undo.New && haveSameContent(u.File, template.File):
+		case u.Hash != undo.New && layout.HaveSameContent(u.File, template.File):
 			return false
 		}
 	}
@@ -86,18 +76,18 @@ func withBuiltImages(restored, undone, template *unit.File) *unit.File {
 }
 
 // swapTemplate gives a template the file of an instance, with the template's own number of instances.
-func (r *Registry) swapTemplate(ctx context.Context, template Unit, f *unit.File) error {
-	options := slices.DeleteFunc(f.Options(), isScaleOption)
+func (r *Registry) swapTemplate(ctx context.Context, template record.Unit, f *unit.File) error {
+	options := slices.DeleteFunc(f.Options(), layout.IsScaleOption)
 	for _, o := range template.File.Options() {
-		if isScaleOption(o) {
+		if layout.IsScaleOption(o) {
 			options = append(options, o)
 		}
 	}
 	next, err := unit.NewFile(options)
 	if err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
-	if _, err := r.writeFile(ctx, template.Name, next, Inactive); err != nil {
+	if _, err := r.writeFile(ctx, template.Name, next, record.Inactive); err != nil {
 		return err
 	}
 	return r.SwapFile(ctx, template.Name, template.Hash, next.Hash())

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -29,7 +30,7 @@ func TestTranscripts(t *testing.T) {
 			out, err := s.run(t.Context(), d)
 			if err != nil {
 				kind := ""
-				if _, ok := errors.AsType[*registry.InvalidError](err); ok {
+				if _, ok := errors.AsType[*record.InvalidError](err); ok {
 					kind = "refused: "
 				}
 				return kind + err.Error() + "\n"
@@ -76,9 +77,9 @@ func (s session) run(ctx context.Context, d *datadriven.TestData) (string, error
 			return "", err
 		}
 		if d.Cmd == "create" {
-			return "", s.reg.CreateUnit(ctx, arg(0), f, registry.State(arg(1)))
+			return "", s.reg.CreateUnit(ctx, arg(0), f, record.State(arg(1)))
 		}
-		return "", s.reg.ReplaceUnit(ctx, arg(0), f, registry.State(arg(1)))
+		return "", s.reg.ReplaceUnit(ctx, arg(0), f, record.State(arg(1)))
 	case "rollout":
 		f, err := unit.Parse([]byte(d.Input))
 		if err != nil {
@@ -93,18 +94,18 @@ func (s session) run(ctx context.Context, d *datadriven.TestData) (string, error
 			return "", err
 		}
 		next := *u.Rollout
-		next.State = registry.RolloutState(arg(1))
+		next.State = record.RolloutState(arg(1))
 		if err := s.reg.SetRollout(ctx, next); err != nil {
 			return "", err
 		}
-		if next.State == registry.RolloutUpdating {
+		if next.State == record.RolloutUpdating {
 			return "", s.reg.SwapFile(ctx, u.Name, u.Hash, next.New)
 		}
 		return "", nil
 	case "rollouts":
 		return s.rollouts(ctx)
 	case "target":
-		return "", s.reg.SetDesiredState(ctx, arg(0), registry.State(arg(1)))
+		return "", s.reg.SetDesiredState(ctx, arg(0), record.State(arg(1)))
 	case "destroy":
 		return "", s.reg.DestroyUnit(ctx, arg(0))
 	case "schedule":
@@ -118,7 +119,7 @@ func (s session) run(ctx context.Context, d *datadriven.TestData) (string, error
 		if err != nil {
 			return "", err
 		}
-		return "", s.reg.PublishState(ctx, registry.UnitState{Unit: arg(0), Machine: arg(1), State: unit.State{
+		return "", s.reg.PublishState(ctx, record.UnitState{Unit: arg(0), Machine: arg(1), State: unit.State{
 			Name: arg(0), Hash: h, Load: "loaded", Active: "active", Sub: "running",
 		}}, time.Minute)
 	case "withdraw":
@@ -128,7 +129,7 @@ func (s session) run(ctx context.Context, d *datadriven.TestData) (string, error
 	case "unlaunch":
 		return "", s.reg.ClearLaunched(ctx, arg(0), arg(1))
 	case "join":
-		m := registry.Machine{ID: arg(0), Version: "v1", Identity: value("identity"), Metadata: map[string]string{"disk": "ssd"}}
+		m := record.Machine{ID: arg(0), Version: "v1", Identity: value("identity"), Metadata: map[string]string{"disk": "ssd"}}
 		if cpu, err := unit.ParseCPU(value("cpu")); err == nil {
 			m.Capacity = &schedule.Resources{CPU: cpu, Counters: map[string]int64{"gpu": 1}}
 			m.Dedicated, m.PortRange = value("dedicated"), [2]uint16{8000, 8099}
@@ -136,7 +137,7 @@ func (s session) run(ctx context.Context, d *datadriven.TestData) (string, error
 		_, err := s.reg.Join(ctx, m, value("run"), time.Minute)
 		return "", err
 	case "mark":
-		state, err := registry.ParseMachineState(arg(1))
+		state, err := record.ParseMachineState(arg(1))
 		if err != nil {
 			return "", err
 		}
@@ -190,7 +191,7 @@ func (s session) units(ctx context.Context) (string, error) {
 	return b.String(), err
 }
 
-func describe(u registry.Unit) string {
+func describe(u record.Unit) string {
 	return fmt.Sprintf("%s %s wanted=%s current=%s machine=%s\n", u.Name, u.Hash.Short(), u.DesiredState, u.ActualState, u.Machine)
 }
 
@@ -225,7 +226,7 @@ func (s session) machines(ctx context.Context) (string, error) {
 			fmt.Fprintf(&b, " %v dedicated=%q ports=%d", *m.Capacity, m.Dedicated, m.PortRange)
 		}
 		if m.State != schedule.Open {
-			b.WriteString(" " + registry.FormatMachineState(m.State))
+			b.WriteString(" " + record.FormatMachineState(m.State))
 		}
 		b.WriteString("\n")
 	}

@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,139 +9,11 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/constraint"
 	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
-
-// State is a desired or actual state of a unit. It does not say whether the unit works:
-// a unit that was started and failed is Launched.
-type State string
-
-// The states of a unit.
-const (
-	// Inactive: the unit is stored, but not on any machine.
-	Inactive State = "inactive"
-	// Loaded: the unit is on a machine, but not started.
-	Loaded State = "loaded"
-	// Launched: the unit is on a machine and was started there.
-	Launched State = "launched"
-)
-
-// ParseState returns the state with that name, or an [*InvalidError].
-func ParseState(name string) (State, error) {
-	switch s := State(name); s {
-	case Inactive, Loaded, Launched:
-		return s, nil
-	}
-	return "", invalidf("invalid unit state %q: expect inactive, loaded or launched", name)
-}
-
-// Unit is a unit of the cluster.
-type Unit struct {
-	Name string
-	File *unit.File
-	Hash unit.Hash // of File
-	// Options are the [X-Fleet] options of File, with specifiers such as %i expanded.
-	Options unit.Options
-	// DesiredState is the state that the user asked for.
-	DesiredState State
-	// ActualState is Inactive until the unit's machine has published a state of the
-	// unit. Then it is Loaded or Launched. It is empty for a global unit, and in a
-	// Cache without states.
-	ActualState State
-	// Machine is the ID of the machine that the unit is scheduled to. It is empty if
-	// the unit is not scheduled, and for a global unit.
-	Machine string
-	// LaunchedOn is the ID of the machine whose agent reports the unit as launched.
-	// Empty in a Cache without states.
-	LaunchedOn string
-	// Created is the store index at which the unit was created. An older unit has a
-	// smaller index. ReplaceUnit does not change it.
-	Created uint64
-	// Pinned is the ID of the machine that the unit must stay on. It is set when a unit
-	// with the option Pin=first is scheduled for the first time.
-	Pinned string
-	// Ports are the dynamic ports that the unit has on Machine.
-	Ports []uint16
-	// Rollout is the last rollout of the unit, or nil. It must not be changed.
-	Rollout *Rollout
-	// Profile is the profile of File. After BindState, its Volumes include its State.
-	Profile unit.Profile
-	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
-	StartRequest uint64
-	// Held is true between Hold and Release.
-	Held bool
-	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
-	Leaving string
-	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a Cache, a
-	// Layout and an Overview know them. They must not be changed.
-	Move  *Move
-	Moved []Move
-	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
-	// are those of the copy.
-	Guest *Guest
-	// Supplies is by machine ID. It must not be changed.
-	Supplies map[string]Supply
-	// Application is the name that SetApplication has given, or "". An instance without one belongs to the
-	// application of its template.
-	Application string
-	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
-	Runs []JobRun `json:"-"`
-
-	templateApplication string
-
-	// Stored is for the registry.
-	Stored stored.Unit `json:"-"`
-}
-
-// Global reports whether the unit runs on all machines that match its options.
-func (u Unit) Global() bool { return u.Options.Global }
-
-// application returns the application that the unit belongs to: its own, or else that of its template.
-// [Registry.Unit] reads no template, so its result knows only the unit's own application.
-func (u Unit) application() string { return cmp.Or(u.Application, u.templateApplication) }
-
-// Schedulable returns the unit in the form that package schedule uses. Engine and agents
-// both call it, so that they make the same decisions.
-func (u Unit) Schedulable() schedule.Unit {
-	// The registry returns only units that Convert accepts.
-	s, _ := unitfile.Convert(u.Name, u.Options, u.Stored.Derive)
-	s.Active = u.DesiredState != Inactive
-	s.Generation = u.Created
-	s.Given = u.Ports
-	s.NotMovable = s.NotMovable || u.isSentBack()
-	if u.Profile.Podman != "" { // a requirement would evict a unit that works with an older version
-		if version, err := constraint.Parse("podman>=" + u.Profile.Podman); err == nil {
-			s.Prefer = append(s.Prefer, schedule.Preference{Weight: 1, Expr: version})
-		}
-	}
-	if u.Options.Copies > 0 && u.Machine+u.Pinned == "" { // only a first placement: a lost fact must evict no unit
-		pool, _ := constraint.Parse(PoolFact + "=yes") // it is valid
-		s.Require = bothOf(s.Require, pool)
-	}
-	if u.Options.PinFirst {
-		s.MachineID = cmp.Or(u.Pinned, s.MachineID)
-	}
-	return s
-}
-
-// ClusterOf returns units and machines in the form that package schedule uses. It knows no volume
-// records, unlike [Registry.Layout].
-func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
-	return NewLayout(units, machines, nil).Cluster()
-}
-
-// WithFile returns the unit as it would be with another file. An error is a [*unit.OptionError].
-func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
-	old := u.Profile.Links
-	u.File, u.Hash, u.Profile = f, f.Hash(), u.Stored.Provenance.ProfileOf(u.Name, f)
-	u.Stored.Provenance = u.Stored.Provenance.After(old, u.Profile.Links)
-	u.Options, _, err = unit.ParseOptions(u.Name, f)
-	return u, err
-}
 
 // unitObject is the value of a unit's object key.
 type unitObject struct {
@@ -170,9 +41,9 @@ func decodeUnitObject(value string) (unitObject, error) {
 // CreateUnit stores a new unit. If the name, the file or the state is invalid, it fails
 // with an [*InvalidError]. The desired state of a template must be Inactive. If the name
 // is taken, it fails with ErrUnitExists.
-func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired record.State) error {
 	if err := unit.CheckNewName(name); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	// If two callers create the same unit, only one of them succeeds in creating the
 	// object key. The other one must not write the desired state.
@@ -188,7 +59,7 @@ func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, de
 // ReplaceUnit changes the file and the desired state of an existing unit, without a rollout.
 // The rules of CreateUnit apply. The unit stays on its machine. To replace the file of a
 // launched unit, use RollOut: it restores the old file if the new one fails.
-func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired record.State) error {
 	// Update fails if the unit has been destroyed. It does not change the key's
 	// CreatedIndex.
 	err := r.writeUnit(ctx, "update", name, f, desired, func(ctx context.Context, key, value string) (kv.Event, error) {
@@ -219,7 +90,7 @@ func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, d
 
 // writeUnit writes three keys in order: the unit file, the object key (through the callback),
 // and the desired state. Until the last write, readers see a new unit as inactive.
-func (r *Registry) writeUnit(ctx context.Context, verb, name string, f *unit.File, desired State, put func(ctx context.Context, key, value string) (kv.Event, error)) error {
+func (r *Registry) writeUnit(ctx context.Context, verb, name string, f *unit.File, desired record.State, put func(ctx context.Context, key, value string) (kv.Event, error)) error {
 	object, err := r.writeFile(ctx, name, f, desired)
 	if err != nil {
 		return err
@@ -233,7 +104,7 @@ func (r *Registry) writeUnit(ctx context.Context, verb, name string, f *unit.Fil
 }
 
 // writeFile checks and writes a unit file. It returns the value for the object key of the unit.
-func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, desired State) (object string, err error) {
+func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, desired record.State) (object string, err error) {
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
@@ -267,7 +138,7 @@ func objectOf(name string, f *unit.File, services, copies bool, p stored.Provena
 	o.Copies = copies && unit.WithoutCopies(f) != f
 	u, _, err := unitfile.Read(name, o.effective(f), unitfile.Estimate)
 	if err != nil {
-		return "", &InvalidError{Err: err}
+		return "", &record.InvalidError{Err: err}
 	}
 	o.Global = &u.Global
 	return encode(o), nil
@@ -286,14 +157,14 @@ func (o unitObject) effective(f *unit.File) *unit.File {
 
 // SetDesiredState changes the desired state of a unit. For a template only Inactive is
 // valid; any other state is an [*InvalidError].
-func (r *Registry) SetDesiredState(ctx context.Context, name string, desired State) error {
+func (r *Registry) SetDesiredState(ctx context.Context, name string, desired record.State) error {
 	if err := checkDesiredState(name, desired); err != nil {
 		return err
 	}
 	if err := r.checkExists(ctx, name); err != nil {
 		return err
 	}
-	if desired == Launched {
+	if desired == record.Launched {
 		if err := r.requestRetry(ctx, name); err != nil {
 			return err
 		}
@@ -301,23 +172,23 @@ func (r *Registry) SetDesiredState(ctx context.Context, name string, desired Sta
 	return r.writeDesiredState(ctx, name, desired)
 }
 
-func (r *Registry) writeDesiredState(ctx context.Context, name string, desired State) error {
+func (r *Registry) writeDesiredState(ctx context.Context, name string, desired record.State) error {
 	_, err := r.set(ctx, r.keys.desiredState(name), string(desired), 0)
 	return about("unit "+name, err)
 }
 
-func checkDesiredState(name string, desired State) error {
+func checkDesiredState(name string, desired record.State) error {
 	if err := unit.CheckName(name); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	if strings.HasPrefix(name, "_") {
-		return invalidf("unit name cannot start in %q", "_")
+		return record.Invalidf("unit name cannot start in %q", "_")
 	}
-	if _, err := ParseState(string(desired)); err != nil {
+	if _, err := record.ParseState(string(desired)); err != nil {
 		return err
 	}
-	if desired != Inactive && unit.Name(name).IsTemplate() {
-		return invalidf("cannot activate template %q", name)
+	if desired != record.Inactive && unit.Name(name).IsTemplate() {
+		return record.Invalidf("cannot activate template %q", name)
 	}
 	return nil
 }
@@ -335,7 +206,7 @@ func (r *Registry) checkExists(ctx context.Context, name string) error {
 // machine then stops it.
 func (r *Registry) DestroyUnit(ctx context.Context, name string) error {
 	if err := unit.CheckName(name); err != nil {
-		return &InvalidError{Err: err}
+		return &record.InvalidError{Err: err}
 	}
 	if err := r.checkExists(ctx, name); err != nil {
 		return err
@@ -372,30 +243,30 @@ func (r *Registry) setBeside(ctx context.Context, name, value string, path ...st
 }
 
 // Unit reads one unit.
-func (r *Registry) Unit(ctx context.Context, name string) (Unit, error) {
+func (r *Registry) Unit(ctx context.Context, name string) (record.Unit, error) {
 	if err := unit.CheckName(name); err != nil {
-		return Unit{}, &InvalidError{Err: err}
+		return record.Unit{}, &record.InvalidError{Err: err}
 	}
 	c := newCache(r, Scope{States: true})
 	err := c.load(ctx, r.keys.unit(name))
 	if rec := c.records.units[name]; err == nil && rec != nil && rec.scheduled != "" {
 		err = c.load(ctx, r.keys.state(name, rec.scheduled))
 	}
-	var u Unit
+	var u record.Unit
 	if err == nil {
 		u, err = c.unit(name)
 	}
 	if err != nil {
-		return Unit{}, fmt.Errorf("unit %s: %w", name, err)
+		return record.Unit{}, fmt.Errorf("unit %s: %w", name, err)
 	}
 	return u, nil
 }
 
 // Units reads all units, sorted by name. It logs a warning for each unreadable unit and
 // leaves it out.
-func (r *Registry) Units(ctx context.Context) ([]Unit, error) {
+func (r *Registry) Units(ctx context.Context) ([]record.Unit, error) {
 	skip := func(name string, err error) { r.log.Warn("cannot read unit, skipping it", "unit", name, "err", err) }
-	return readPart(ctx, r, func(c *Cache) []Unit { return c.allUnits(skip) }, r.keys.units(), r.keys.states())
+	return readPart(ctx, r, func(c *Cache) []record.Unit { return c.allUnits(skip) }, r.keys.units(), r.keys.states())
 }
 
 // Schedule assigns a unit to a machine. If the unit is already assigned to a machine, even

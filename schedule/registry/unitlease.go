@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // UnitLease is the right of one machine to run a unit with AtMostOnce=. Its key hangs on a lease of the
@@ -17,7 +18,7 @@ import (
 type UnitLease struct {
 	r       *Registry
 	key     string
-	machine Machine
+	machine record.Machine
 
 	lease kv.Lease // zero if there is none
 	ttl   time.Duration
@@ -42,7 +43,7 @@ type unitLeaseValue struct {
 }
 
 // UnitLease returns the lease of a unit for a machine. It does no I/O.
-func (r *Registry) UnitLease(unit string, m Machine) *UnitLease {
+func (r *Registry) UnitLease(unit string, m record.Machine) *UnitLease {
 	return &UnitLease{r: r, key: r.keys.key("lease", "unit", unit), machine: m}
 }
 
@@ -88,7 +89,7 @@ func (l *UnitLease) claim(ctx context.Context) error {
 	}
 	var v unitLeaseValue
 	if json.Unmarshal([]byte(ev.Node.Value), &v) != nil || v.Machine != l.machine.ID || v.Identity != l.machine.Identity {
-		return &LeaseHeldError{nameOf(v.Name, v.Machine), v.Machine}
+		return &LeaseHeldError{record.NameOf(v.Name, v.Machine), v.Machine}
 	}
 	_, err = l.r.swapFor(ctx, l.key, l.value(), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, life)
 	return err

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -21,7 +22,7 @@ func TestAnAgentSeesItsUnitsWithAndWithoutUnitLists(t *testing.T) {
 			r := registry.New(store, registry.Config{})
 			var last *registry.Registration
 			join := func(i int) (err error) {
-				last, err = r.Join(ctx, registry.Machine{ID: fmt.Sprint("m", i)}, "first", time.Hour)
+				last, err = r.Join(ctx, record.Machine{ID: fmt.Sprint("m", i)}, "first", time.Hour)
 				return err
 			}
 			for i := range 64 {
@@ -40,7 +41,7 @@ func TestAnAgentSeesItsUnitsWithAndWithoutUnitLists(t *testing.T) {
 			ok(t, engine.PublishUnitLists(ctx))
 			synctest.Wait()
 			global := sleeper + "[X-Fleet]\nGlobal=true\n"
-			ok(t, r.CreateUnit(ctx, "a.service", parse(t, global), registry.Launched))
+			ok(t, r.CreateUnit(ctx, "a.service", parse(t, global), record.Launched))
 			if synctest.Wait(); len(agent.Units()) > 0 {
 				rt.Fatal("the agent has seen a unit that is not in its list")
 			}
@@ -55,10 +56,10 @@ func TestAnAgentSeesItsUnitsWithAndWithoutUnitLists(t *testing.T) {
 			}
 			// Many of these writes fail, for example because the unit does not exist.
 			rt.Repeat(map[string]func(*rapid.T){
-				"create":     func(*rapid.T) { _ = r.CreateUnit(ctx, name(), parse(t, draw(sleeper, global)), registry.Launched) },
-				"replace":    func(*rapid.T) { _ = r.ReplaceUnit(ctx, name(), parse(t, draw(sleeper, global)), registry.Launched) },
+				"create":     func(*rapid.T) { _ = r.CreateUnit(ctx, name(), parse(t, draw(sleeper, global)), record.Launched) },
+				"replace":    func(*rapid.T) { _ = r.ReplaceUnit(ctx, name(), parse(t, draw(sleeper, global)), record.Launched) },
 				"destroy":    func(*rapid.T) { _ = r.DestroyUnit(ctx, name()) },
-				"desire":     func(*rapid.T) { _ = r.SetDesiredState(ctx, name(), registry.State(draw("loaded", "launched"))) },
+				"desire":     func(*rapid.T) { _ = r.SetDesiredState(ctx, name(), record.State(draw("loaded", "launched"))) },
 				"schedule":   func(*rapid.T) { _ = r.Schedule(ctx, name(), draw("m0", "m1")) },
 				"unschedule": func(*rapid.T) { _ = r.Unschedule(ctx, name(), draw("m0", "m1")) },
 				"leave":      func(*rapid.T) { _ = last.Leave(ctx) },
@@ -86,7 +87,7 @@ func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
 			defer store.Close()
 			r := registry.New(store, registry.Config{})
 			for i := range machines {
-				_, err := r.Join(ctx, registry.Machine{ID: fmt.Sprint("m", i)}, "first", time.Hour)
+				_, err := r.Join(ctx, record.Machine{ID: fmt.Sprint("m", i)}, "first", time.Hour)
 				ok(t, err)
 			}
 			engine, err := r.Follow(ctx, registry.Scope{})
@@ -95,8 +96,8 @@ func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
 			agent, err := r.Follow(ctx, registry.Scope{Machine: "m0"})
 			ok(t, err)
 			defer agent.Close()
-			ok(t, r.CreateUnit(ctx, "web@.service", parse(t, sleeper), registry.Inactive))
-			ok(t, r.CreateUnit(ctx, "web@1.service", parse(t, sleeper), registry.Launched))
+			ok(t, r.CreateUnit(ctx, "web@.service", parse(t, sleeper), record.Inactive))
+			ok(t, r.CreateUnit(ctx, "web@1.service", parse(t, sleeper), record.Launched))
 			ok(t, r.Schedule(ctx, "web@1.service", "m0"))
 			for _, want := range []string{"shop", "wiki"} {
 				ok(t, r.SetApplication(ctx, "web@.service", want))
@@ -107,7 +108,7 @@ func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
 				if len(changed) != 1 || len(units) != 1 {
 					t.Fatalf("%d machines: got the changes %v and %d units, want only the instance", machines, changed, len(units))
 				}
-				group := registry.VolumeGroup{Version: []registry.UnitVersion{{Unit: "db.service", Application: want}}}
+				group := record.VolumeGroup{Version: []record.UnitVersion{{Unit: "db.service", Application: want}}}
 				if got := group.Affects(units[0]); !got || units[0].Application != "" {
 					t.Errorf("%d machines: affects the data of %s: got %v, and the own application %q; want true, and none", machines, want, got, units[0].Application)
 				}

@@ -9,27 +9,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// UnitState is the state of a unit on one machine, as reported by systemd. The agent of the
-// machine publishes it.
-type UnitState struct {
-	Unit    string
-	Machine string // machine ID
-	State   unit.State
-	// Health is the result of the unit's health check: Healthy, or the reason why the unit is
-	// not healthy. It is empty if the unit is not active or has no health check, and before
-	// the end of the first check.
-	Health string
-	Run    Run
-	// Outdated is not stored. A reader sets it if the machine does not confirm its states, as after an outage.
-	// It completes a sentence about the unit: "is out of reach".
-	Outdated string
-}
-
-// Healthy is the value of UnitState.Health for a healthy unit.
-const Healthy = "healthy"
 
 // stateValue is the value of a unit state's key. The fields after UnitHash are additions to
 // fleet 1.0.
@@ -51,12 +33,12 @@ type stateValue struct {
 	WarningCode  string        `json:"warningCode,omitempty"`
 	Address      netip.Addr    `json:"address,omitzero"`
 	Private      netip.Addr    `json:"private,omitzero"`
-	Run          Run           `json:"run,omitzero"`
+	Run          record.Run    `json:"run,omitzero"`
 
 	KeepsPortsPrivate bool `json:"keepsPortsPrivate,omitempty"`
 }
 
-func encodeState(s UnitState) string {
+func encodeState(s record.UnitState) string {
 	v := stateValue{
 		LoadState:    s.State.Load,
 		ActiveState:  s.State.Active,
@@ -85,16 +67,16 @@ func encodeState(s UnitState) string {
 	return encode(v)
 }
 
-func decodeState(name, machine, value string) (UnitState, error) {
+func decodeState(name, machine, value string) (record.UnitState, error) {
 	var v stateValue
 	if err := json.Unmarshal([]byte(value), &v); err != nil {
-		return UnitState{}, fmt.Errorf("unit state: %w", err)
+		return record.UnitState{}, fmt.Errorf("unit state: %w", err)
 	}
 	h, err := unit.ParseHash(v.UnitHash)
 	if err != nil {
-		return UnitState{}, fmt.Errorf("unit state: %w", err)
+		return record.UnitState{}, fmt.Errorf("unit state: %w", err)
 	}
-	s := UnitState{Unit: name, Machine: machine, Health: v.Health, Run: v.Run, State: unit.State{
+	s := record.UnitState{Unit: name, Machine: machine, Health: v.Health, Run: v.Run, State: unit.State{
 		Name:        name,
 		Hash:        h,
 		Load:        v.LoadState,
@@ -121,16 +103,16 @@ func decodeState(name, machine, value string) (UnitState, error) {
 
 // PublishState stores the state of a unit on a machine. The state expires after ttl unless
 // it is published or refreshed again. A state without a hash is invalid.
-func (r *Registry) PublishState(ctx context.Context, s UnitState, ttl time.Duration) error {
+func (r *Registry) PublishState(ctx context.Context, s record.UnitState, ttl time.Duration) error {
 	return r.publishState(ctx, s, lifetime{ttl: ttl})
 }
 
-func (r *Registry) publishState(ctx context.Context, s UnitState, life lifetime) error {
+func (r *Registry) publishState(ctx context.Context, s record.UnitState, life lifetime) error {
 	if err := checkKey(s.Unit, s.Machine); err != nil {
 		return err
 	}
 	if s.State.Hash.IsZero() {
-		return invalidf("state of unit %s has no unit hash", s.Unit)
+		return record.Invalidf("state of unit %s has no unit hash", s.Unit)
 	}
 	_, err := r.setFor(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), life)
 	return about("state of unit "+s.Unit, err)
@@ -138,7 +120,7 @@ func (r *Registry) publishState(ctx context.Context, s UnitState, life lifetime)
 
 // RefreshState extends the TTL of a published state. If the state has expired, it publishes s
 // again.
-func (r *Registry) RefreshState(ctx context.Context, s UnitState, ttl time.Duration) error {
+func (r *Registry) RefreshState(ctx context.Context, s record.UnitState, ttl time.Duration) error {
 	err := r.refresh(ctx, r.keys.state(s.Unit, s.Machine), ttl)
 	if errors.Is(err, kv.ErrKeyNotFound) {
 		return r.PublishState(ctx, s, ttl)
@@ -208,7 +190,7 @@ func (r *Registry) ClearLaunched(ctx context.Context, unit, machine string) erro
 
 // States reads the states of a unit, or of all units if the name is empty, sorted by unit
 // and machine.
-func (r *Registry) States(ctx context.Context, unit string) ([]UnitState, error) {
+func (r *Registry) States(ctx context.Context, unit string) ([]record.UnitState, error) {
 	key := r.keys.states()
 	if unit != "" {
 		if err := checkSegment("unit name", unit); err != nil {

@@ -14,58 +14,12 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// Volume records that a machine has the data of a [unit.Volume]. The record outlives the units and the
-// machine. If several machines have data under one name, each has a Volume of its own.
-type Volume struct {
-	Name    string `json:"name"`
-	Machine string `json:"machineID"`
-	// Host is the name that the machine had. It is empty if the machine had none.
-	Host string `json:"host,omitempty"`
-	// Users are all units that have ever been placed there to write the volume. The unit of a
-	// "fleetctl run" goes when it is destroyed. If it was the only user, its service takes its place.
-	Users []VolumeUser `json:"users"`
-	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
-	// The record remains so that an older pin cannot bring it back.
-	Forgotten bool `json:"forgotten,omitempty"`
-	// Application is that of its users. It stays when they are destroyed.
-	Application string `json:"application,omitempty"`
-	// Epoch identifies the data, see [unit.VolumeMarker]. Each move gives it a new one.
-	Epoch string `json:"epoch,omitempty"`
-	// OwnerIDs has the numeric IDs of each Owner= of its users, by name. It is set from cluster level 7 on.
-	OwnerIDs map[string]string `json:"ownerIDs,omitempty"`
-	// Backup counts only while the volume is outside the pool. See [VolumeGroups.For].
-	Backup InPlaceBackup `json:"backup,omitzero"`
-}
-
-// VolumeUser is a unit that writes a Volume.
-type VolumeUser struct {
-	Unit   string `json:"unit"`
-	Source string `json:"source"` // see unit.Volume
-	// Free is true if the data does not bind the unit: it is global, or has Pin=no.
-	Free bool `json:"free,omitempty"`
-	// Left is true if the unit has since written the volume on another machine.
-	Left bool `json:"left,omitempty"`
-	// NoBackup is true if the unit keeps the volume out of the backups. That choice outlasts the unit.
-	NoBackup bool `json:"noBackup,omitempty"`
-}
-
-// UsedBy reports whether a unit is one of the users.
-func (v Volume) UsedBy(name string) bool {
-	return slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return u.Unit == name })
-}
-
-// Where returns the name of the machine, or else its abbreviated ID.
-func (v Volume) Where() string { return nameOf(v.Host, v.Machine) }
-
-// binds reports whether new users must come to this machine.
-func (v Volume) binds() bool {
-	return slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return !u.Free })
-}
-
-func (v *Volume) forget() {
+func forgetVolume(v *record.Volume) {
 	v.Forgotten = true
 	for i := range v.Users {
 		v.Users[i].Free = true
@@ -75,7 +29,7 @@ func (v *Volume) forget() {
 // volumeValue is the value of a volume's key. One key has all machines, so that a compare-and-swap
 // decides which of them is first.
 type volumeValue struct {
-	Copies []Volume `json:"copies"`
+	Copies []record.Volume `json:"copies"`
 }
 
 func (l keyLayout) volume(name string) string {
@@ -83,24 +37,24 @@ func (l keyLayout) volume(name string) string {
 }
 
 // Volumes reads the records of all volumes, sorted by name. Forgotten ones are included.
-func (r *Registry) Volumes(ctx context.Context) ([]Volume, error) {
+func (r *Registry) Volumes(ctx context.Context) ([]record.Volume, error) {
 	return readPart(ctx, r, (*Cache).Volumes, r.keys.key(volumesDir))
 }
 
 // Volumes is like [Registry.Volumes]. If Scope.Machine is set, it returns none.
-func (c *Cache) Volumes() []Volume {
+func (c *Cache) Volumes() []record.Volume {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	all := slices.Concat(slices.Collect(maps.Values(c.records.volumes))...)
-	slices.SortStableFunc(all, func(a, b Volume) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(all, func(a, b record.Volume) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
 // RecordVolumes records that a machine has the volumes that a unit of the layout writes, and adds the
 // records to the layout. It writes nothing if the layout has them. It fails if another process has
 // recorded another machine since the layout was made; retry with a new layout.
-func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine string) error {
-	m := l.members[name]
+func (r *Registry) RecordVolumes(ctx context.Context, l *layout.Layout, name, machine string) error {
+	m := l.Members[name]
 	if m == nil {
 		return nil
 	}
@@ -108,19 +62,19 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 		return err
 	}
 	for _, v := range m.Profile.Volumes {
-		user, known := VolumeUser{Unit: name, Source: v.Source, Free: m.isFree()}, l.volumes[v.Name]
+		user, known := record.VolumeUser{Unit: name, Source: v.Source, Free: m.IsFree()}, l.VolumesByName[v.Name]
 		user.NoBackup = m.Options.LeavesOut(v.Name)
-		isHere := func(c Volume) bool { return c.Machine == machine }
-		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) && l.applicationOf(known[i], m) == known[i].Application {
+		isHere := func(c record.Volume) bool { return c.Machine == machine }
+		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) && l.ApplicationOf(known[i], m) == known[i].Application {
 			continue
 		}
-		copies, err := r.updateVolume(ctx, v.Name, func(copies []Volume) ([]Volume, error) {
-			isGivenUp := slices.ContainsFunc(copies, func(c Volume) bool { return isHere(c) && c.Forgotten })
+		copies, err := r.updateVolume(ctx, v.Name, func(copies []record.Volume) ([]record.Volume, error) {
+			isGivenUp := slices.ContainsFunc(copies, func(c record.Volume) bool { return isHere(c) && c.Forgotten })
 			for _, c := range copies {
 				if isGivenUp && !user.Free && slices.Contains(c.Users, user) {
 					return nil, fmt.Errorf("the data has moved to %s", c.Where())
 				}
-				if !user.Free && !isHere(c) && c.binds() && !slices.ContainsFunc(known, func(k Volume) bool { return k.Machine == c.Machine && k.binds() }) {
+				if !user.Free && !isHere(c) && c.Binds() && !slices.ContainsFunc(known, func(k record.Volume) bool { return k.Machine == c.Machine && k.Binds() }) {
 					return nil, fmt.Errorf("%s has just got its data", c.Where())
 				}
 				for i, u := range c.Users {
@@ -129,35 +83,35 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			}
 			isNew := !slices.ContainsFunc(copies, isHere)
 			if isNew {
-				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.names[machine].Name})
+				copies = append(copies, record.Volume{Name: v.Name, Machine: machine, Host: l.MachineNames[machine].Name})
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
 			if isGivenUp {
-				here.Backup = InPlaceBackup{}
+				here.Backup = record.InPlaceBackup{}
 			}
 			if isGivenUp && !epoch.IsExcept(here.Epoch) {
 				here.Epoch = epoch.Any
 			}
-			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool {
-				isPastRun := composefile.MayBeOneOff(u.Unit) && l.members[u.Unit] == nil && u.Free == user.Free
+			here.Users = append(slices.DeleteFunc(here.Users, func(u record.VolumeUser) bool {
+				isPastRun := composefile.MayBeOneOff(u.Unit) && l.Members[u.Unit] == nil && u.Free == user.Free
 				return isPastRun || u.Unit == name && u.Source == v.Source
 			}), user)
-			here.Forgotten, here.Application = false, l.applicationOf(*here, m)
+			here.Forgotten, here.Application = false, l.ApplicationOf(*here, m)
 			return copies, nil
 		})
 		if err != nil {
 			return err
 		}
-		l.volumes[v.Name] = copies
+		l.VolumesByName[v.Name] = copies
 	}
 	return nil
 }
 
 // hasLeftForgottenData reports whether a layout has seen a forget, but not yet the end of the unit before it. Its
 // records would undo the forget.
-func (r *Registry) hasLeftForgottenData(ctx context.Context, l *Layout, u Unit, machine string) (bool, error) {
+func (r *Registry) hasLeftForgottenData(ctx context.Context, l *layout.Layout, u record.Unit, machine string) (bool, error) {
 	isForgotten := func(v unit.Volume) bool {
-		return slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.Machine == machine && c.Forgotten })
+		return slices.ContainsFunc(l.VolumesByName[v.Name], func(c record.Volume) bool { return c.Machine == machine && c.Forgotten })
 	}
 	if u.Machine != machine || !slices.ContainsFunc(u.Profile.Volumes, isForgotten) {
 		return false, nil
@@ -172,9 +126,9 @@ func (r *Registry) hasLeftForgottenData(ctx context.Context, l *Layout, u Unit, 
 // AdoptVolume records that a machine has the data of a volume, before the first unit writes it. That unit need not
 // exist yet. It will run on this machine, and so will later users. AdoptVolume fails with an [*InvalidError] if the
 // machine is down, or if the unit has this volume on another machine. A retry is safe.
-func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user VolumeUser) error {
+func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user record.VolumeUser) error {
 	if name == "" || user.Source == "" || unit.CheckName(user.Unit) != nil {
-		return invalidf("to record a volume, set its name, and the unit and the source of its user")
+		return record.Invalidf("to record a volume, set its name, and the unit and the source of its user")
 	}
 	c, err := r.snapshot(ctx)
 	if err != nil {
@@ -183,26 +137,16 @@ func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user V
 	records := c.Volumes()
 	for _, v := range records {
 		if v.Name == name && v.Machine != machine && !v.Forgotten && v.UsedBy(user.Unit) {
-			return invalidf("%s has its volume %s on %s", user.Unit, name, v.Where())
+			return record.Invalidf("%s has its volume %s on %s", user.Unit, name, v.Where())
 		}
 	}
-	u := Unit{Name: user.Unit, DesiredState: Launched}
+	u := record.Unit{Name: user.Unit, DesiredState: record.Launched}
 	u.Profile.Volumes = []unit.Volume{{Name: name, Source: user.Source}}
-	l := newLayout([]Unit{u}, c.Machines(), records, c.Names())
-	if err := l.checkUp(machine); err != nil {
+	l := layout.NewNamed([]record.Unit{u}, c.Machines(), records, c.Names())
+	if err := l.CheckUp(machine); err != nil {
 		return err
 	}
 	return r.RecordVolumes(ctx, l, u.Name, machine)
-}
-
-// applicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
-func (l *Layout) applicationOf(v Volume, user *member) string {
-	application := user.application()
-	if application == "" || application == v.Application ||
-		v.Application != "" && slices.ContainsFunc(l.sorted, func(m *member) bool { return m.Application == v.Application }) {
-		return v.Application
-	}
-	return application
 }
 
 // ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of
@@ -211,7 +155,7 @@ func (l *Layout) applicationOf(v Volume, user *member) string {
 // no such record, or if the machine is up and has a unit that writes the volume.
 func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error {
 	if name == "" || machine == "" {
-		return invalidf("to forget a volume, set its name and its machineID")
+		return record.Invalidf("to forget a volume, set its name and its machineID")
 	}
 	l, err := r.Layout(ctx)
 	if err != nil {
@@ -222,26 +166,26 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 		return err
 	}
 	var pinned []string
-	isPooled := l.groups.Of(name, machine).ID != "" // its parts leave the pool with it
+	isPooled := l.Groups.Of(name, machine).ID != "" // its parts leave the pool with it
 	isMeant := func(v unit.Volume) bool { return v.Name == name || isPooled && strings.HasPrefix(v.Name, name+"/") }
-	for _, m := range l.sorted {
+	for _, m := range l.Sorted {
 		if !slices.ContainsFunc(m.Profile.Volumes, func(v unit.Volume) bool { return isMeant(v) && !v.ReadOnly }) {
 			continue
 		}
-		if _, up := l.machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != Inactive) {
-			return invalidf("volume %s is in use: unload or destroy %s first", name, m.Name)
+		if _, up := l.Machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != record.Inactive) {
+			return record.Invalidf("volume %s is in use: unload or destroy %s first", name, m.Name)
 		}
 		if m.Pinned == machine {
 			pinned = append(pinned, m.Name)
 		}
 	}
-	if err := r.leaveGroups(ctx, l, Move{From: machine, Volumes: []unit.Volume{{Name: name}}}); err != nil {
+	if err := r.leaveGroups(ctx, l, record.Move{From: machine, Volumes: []unit.Volume{{Name: name}}}); err != nil {
 		return err
 	}
-	_, err = r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
-		i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine })
+	_, err = r.updateVolume(ctx, name, func(copies []record.Volume) ([]record.Volume, error) {
+		i := slices.IndexFunc(copies, func(c record.Volume) bool { return c.Machine == machine })
 		if i < 0 {
-			return nil, invalidf("machine %s has no volume %s", l.MachineName(machine), name)
+			return nil, record.Invalidf("machine %s has no volume %s", l.MachineName(machine), name)
 		}
 		for _, unit := range pinned {
 			if err := r.delete(ctx, r.keys.pin(unit), kv.DeleteOptions{}); err != nil {
@@ -251,14 +195,14 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 		if !copies[i].Forgotten && clusterLevel >= level.SafeDefaults {
 			shunOldCopies(copies)
 		}
-		copies[i].forget()
+		forgetVolume(&copies[i])
 		return copies, nil
 	})
 	return err
 }
 
 // shunOldCopies keeps units from starting on the files of the records that are forgotten already.
-func shunOldCopies(copies []Volume) {
+func shunOldCopies(copies []record.Volume) {
 	for i, c := range copies {
 		if c.Forgotten && !epoch.IsExcept(c.Epoch) {
 			copies[i].Epoch = epoch.Except(c.Epoch)
@@ -267,7 +211,7 @@ func shunOldCopies(copies []Volume) {
 }
 
 // updateVolume changes the key of a volume with compare-and-swap, and returns its new content.
-func (r *Registry) updateVolume(ctx context.Context, name string, change func([]Volume) ([]Volume, error)) (copies []Volume, err error) {
+func (r *Registry) updateVolume(ctx context.Context, name string, change func([]record.Volume) ([]record.Volume, error)) (copies []record.Volume, err error) {
 	err = update(ctx, r, r.keys.volume(name), func(v *volumeValue) (_ time.Duration, err error) {
 		v.Copies, err = change(v.Copies)
 		copies = v.Copies

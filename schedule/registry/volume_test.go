@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,13 +23,13 @@ func TestALayoutWithAnEndedUnitUndoesNoForget(t *testing.T) {
 	}
 	const db = "db.container"
 	file, err := unit.Parse([]byte("[Container]\nImage=example.com/app\nVolume=rows:/rows"))
-	check(err, reg.CreateUnit(ctx, db, file, registry.Launched), reg.Schedule(ctx, db, "m1"))
+	check(err, reg.CreateUnit(ctx, db, file, record.Launched), reg.Schedule(ctx, db, "m1"))
 	units, err := reg.Units(ctx)
-	check(err, reg.RecordVolumes(ctx, registry.NewLayout(units, nil, nil), db, "m1"))
+	check(err, reg.RecordVolumes(ctx, layout.New(units, nil, nil), db, "m1"))
 	check(reg.DestroyUnit(ctx, db), reg.ForgetVolume(ctx, "rows", "m1"))
 
 	forgotten, err := reg.Volumes(ctx)
-	check(err, reg.RecordVolumes(ctx, registry.NewLayout(units, nil, forgotten), db, "m1"))
+	check(err, reg.RecordVolumes(ctx, layout.New(units, nil, forgotten), db, "m1"))
 	got, err := reg.Volumes(ctx)
 	check(err)
 	if len(got) != 1 || !got[0].Forgotten {

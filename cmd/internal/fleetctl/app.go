@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/compose"
 )
@@ -72,7 +73,7 @@ type app struct {
 
 	mu       sync.Mutex
 	machines map[string]api.Machine // by ID; nil until the first call of the method machine; guarded by mu
-	names    registry.Names         // nil until the first call of the method named; guarded by mu
+	names    record.Names           // nil until the first call of the method named; guarded by mu
 }
 
 // say prints a line to stdout.
@@ -209,13 +210,13 @@ func (a *app) nameColumn(ctx context.Context, id string) string { return a.named
 
 // named returns the name of one machine, or all names if it is down: another one may have its name. It requests
 // all names if a.names lacks the machine.
-func (a *app) named(ctx context.Context, id string) registry.Names {
+func (a *app) named(ctx context.Context, id string) record.Names {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if _, ok := a.names[id]; !ok && id != "" {
 		names, _ := a.api.Names(ctx) // without them, the output has IDs
 		if a.names == nil {
-			a.names = registry.Names{}
+			a.names = record.Names{}
 		}
 		maps.Copy(a.names, names)
 		a.names[id] = names[id] // also if it is unknown: do not request the names again
@@ -223,7 +224,7 @@ func (a *app) named(ctx context.Context, id string) registry.Names {
 	if a.names[id].Down {
 		return maps.Clone(a.names)
 	}
-	return registry.Names{id: a.names[id]}
+	return record.Names{id: a.names[id]}
 }
 
 // machineColumn returns a machine as fleet 1.0 prints it: "0a1b2c3d.../10.0.0.1". Scripts parse this.

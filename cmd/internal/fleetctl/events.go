@@ -8,7 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type eventsCmd struct {
@@ -26,9 +26,9 @@ func (c *eventsCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	var events []registry.Event
+	var events []record.Event
 	if c.Follow {
-		var e registry.Event
+		var e record.Event
 		for e, err = range a.api.FollowEvents(ctx, since) {
 			if err == nil {
 				c.print(a, e)
@@ -49,7 +49,7 @@ func (c *eventsCmd) Run(ctx context.Context, a *app) error {
 	return ctx.Err()
 }
 
-func (c *eventsCmd) print(a *app, e registry.Event) {
+func (c *eventsCmd) print(a *app, e record.Event) {
 	if c.Output == "json" {
 		a.say("%s", jsonLine(e))
 		return

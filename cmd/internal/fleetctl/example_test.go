@@ -10,7 +10,7 @@ import (
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func TestTheExampleMakesThePlanOfApply(t *testing.T) {
@@ -49,11 +49,11 @@ func TestTheExampleMakesThePlanOfApply(t *testing.T) {
 		dir, err := appdir.Read(t.Context(), filepath.Join(root, "before", name), appdir.Options{})
 		ok(err)
 		for _, u := range dir.Units {
-			ok(c.reg.CreateUnit(t.Context(), u.Name, u.File, registry.Inactive))
+			ok(c.reg.CreateUnit(t.Context(), u.Name, u.File, record.Inactive))
 			ok(c.reg.SetApplication(t.Context(), u.Name, name))
 		}
 		if name == "units" {
-			ok(c.reg.CreateUnit(t.Context(), "x.service", dir.Units[0].File, registry.Inactive)) // in no application
+			ok(c.reg.CreateUnit(t.Context(), "x.service", dir.Units[0].File, record.Inactive)) // in no application
 		}
 	}
 

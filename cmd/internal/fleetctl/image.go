@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -95,7 +95,7 @@ func (a *app) unbuiltUnits(ctx context.Context) ([]api.Unit, error) {
 	return slices.DeleteFunc(units, func(u api.Unit) bool { return slices.ContainsFunc(own[u.Name], isBuilt) }), nil
 }
 
-func usersOf(units []api.Unit, l registry.LoadedImage) (names []string) {
+func usersOf(units []api.Unit, l record.LoadedImage) (names []string) {
 	for _, u := range units {
 		stored, _ := u.Stored() // an invalid file has no images
 		if slices.ContainsFunc(stored.Profile.Images, func(use unit.ImageUse) bool { return l.Matches(use.Name) }) {
@@ -121,11 +121,11 @@ func (c *imageListCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	columns := map[string]column[registry.LoadedImage]{
-		"image":  func(_ context.Context, l registry.LoadedImage) string { return l.Name },
-		"id":     func(_ context.Context, l registry.LoadedImage) string { return describeIDs(l.Image) },
-		"loaded": func(_ context.Context, l registry.LoadedImage) string { return l.Time.UTC().Format(time.DateTime) },
-		"units":  func(_ context.Context, l registry.LoadedImage) string { return strings.Join(usersOf(units, l), ",") },
+	columns := map[string]column[record.LoadedImage]{
+		"image":  func(_ context.Context, l record.LoadedImage) string { return l.Name },
+		"id":     func(_ context.Context, l record.LoadedImage) string { return describeIDs(l.Image) },
+		"loaded": func(_ context.Context, l record.LoadedImage) string { return l.Time.UTC().Format(time.DateTime) },
+		"units":  func(_ context.Context, l record.LoadedImage) string { return strings.Join(usersOf(units, l), ",") },
 	}
 	printTable(ctx, a.out, c.tableFlags, []string{"image", "id", "loaded", "units"}, columns, all)
 	return nil

@@ -20,6 +20,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/systemd"
@@ -75,7 +76,7 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 		}
 		selectors = append(selectors, c.selector(arg, units))
 		for _, u := range units {
-			mayCome = mayCome || u.DesiredState == registry.Launched && !unit.Name(u.Name).IsTemplate()
+			mayCome = mayCome || u.DesiredState == record.Launched && !unit.Name(u.Name).IsTemplate()
 			some, err := logsOf(ctx, a, u)
 			if err != nil {
 				return err
@@ -233,7 +234,7 @@ func (c *journalCmd) selector(arg string, units []api.Unit) func(api.Unit) bool 
 func logsOf(ctx context.Context, a *app, u api.Unit) ([]api.UnitLog, error) {
 	var logs []api.UnitLog
 	if !u.IsGlobal() {
-		if u.ActualState != registry.Inactive {
+		if u.ActualState != record.Inactive {
 			logs = append(logs, api.UnitLog{Unit: u.Name, MachineID: u.MachineID})
 		}
 	} else {
@@ -456,7 +457,7 @@ func (c *journalCmd) format(l api.LogLine, machine string) string {
 }
 
 // jsonLine returns JSON that the escaping for terminals leaves valid: JSON has no escape \x7f.
-func jsonLine[T map[string]string | registry.Event](v T) string {
+func jsonLine[T map[string]string | record.Event](v T) string {
 	text, _ := json.Marshal(v) // cannot fail
 	return strings.ReplaceAll(string(text), "\x7f", `\u007f`)
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // liveLines are the last lines on a terminal, which change in place.
@@ -89,7 +89,7 @@ func isStep(e deploy.Event) bool {
 		isLaunch := e.Change.Verb == deploy.Start || e.Change.Verb == deploy.Replace
 		return isLaunch && len(e.Change.Images) == 0
 	case e.Rollout != nil:
-		return e.Rollout.State != registry.RolloutFailed
+		return e.Rollout.State != record.RolloutFailed
 	}
 	return e.Waiting != nil || e.Result != nil
 }

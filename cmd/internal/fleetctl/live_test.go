@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // screen is a terminal that knows one sequence: move up, and erase the rest.
@@ -39,7 +39,7 @@ func TestEachUnitHasOneLiveLineBelowTheWarnings(t *testing.T) {
 			t.Errorf("got the screen\n%s\nwant\n%s", got, text)
 		}
 	}
-	working := registry.Verdict{Kind: registry.Working, OK: true}
+	working := record.Verdict{Kind: record.Working, OK: true}
 	db := deploy.Progress{Unit: "db.service", Stage: deploy.Unchanged, Verdict: working}
 	web := deploy.Progress{Unit: "web.service", Stage: deploy.Pending, Message: "waits for\n\x1b[2J a text that is too long"}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -23,7 +24,7 @@ func findMachines(ctx context.Context, a *app, args ...string) (ids []string, er
 	}
 	for _, arg := range args {
 		id, err := names.Find(arg)
-		if errors.Is(err, registry.ErrMachineNotFound) {
+		if errors.Is(err, record.ErrMachineNotFound) {
 			return nil, a.fail("Machine %s does not exist.", arg)
 		}
 		if err != nil {

@@ -28,6 +28,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/process"
@@ -191,14 +192,14 @@ func (c *cluster) join(digit string, metadata []string) error {
 	if err != nil {
 		return err
 	}
-	m := registry.Machine{ID: machineID(digit), PublicIP: netip.MustParseAddr("127.0.0." + digit), Metadata: make(map[string]string), Facts: make(map[string]string)}
+	m := record.Machine{ID: machineID(digit), PublicIP: netip.MustParseAddr("127.0.0." + digit), Metadata: make(map[string]string), Facts: make(map[string]string)}
 	for _, pair := range metadata {
 		k, v, _ := strings.Cut(pair, "=")
 		if cpu, err := unit.ParseCPU(v); k == "cpu" && err == nil {
 			m.Capacity = &schedule.Resources{CPU: cpu, Memory: 1 << 30}
 			continue
 		}
-		if fact := map[string]string{"name": "hostname", "btrfs": registry.PoolFact}[k]; fact != "" {
+		if fact := map[string]string{"name": "hostname", "btrfs": record.PoolFact}[k]; fact != "" {
 			m.Facts[fact] = v
 			continue
 		}
@@ -238,12 +239,12 @@ func (c *cluster) leave(digit string) error {
 
 func (c *cluster) recordGroup(volume, source, holder string) error {
 	ctx := context.Background()
-	err := c.reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} })
-	return errors.Join(err, c.reg.UpdateVolumeGroup(ctx, "group", func(g *registry.VolumeGroup) error {
-		*g = registry.VolumeGroup{
+	err := c.reg.UpdateRepository(ctx, func(r *record.Repository) { *r = record.Repository{Address: "/backup", KeyFetched: true} })
+	return errors.Join(err, c.reg.UpdateVolumeGroup(ctx, "group", func(g *record.VolumeGroup) error {
+		*g = record.VolumeGroup{
 			ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},
-			GroupRules: registry.GroupRules{Copies: 2, Failover: time.Hour},
-			Holders:    []registry.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
+			GroupRules: record.GroupRules{Copies: 2, Failover: time.Hour},
+			Holders:    []record.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
 		}
 		return nil
 	}))

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type volumePointsCmd struct {
@@ -20,7 +20,7 @@ type volumePointsCmd struct {
 
 // Run lists the recovery points of a group, newest first.
 func (c *volumePointsCmd) Run(ctx context.Context, a *app) error {
-	type point = registry.RecoveryPoint
+	type point = record.RecoveryPoint
 	columns := map[string]column[point]{
 		"time":    func(_ context.Context, p point) string { return localTime(p.Time) },
 		"kind":    func(_ context.Context, p point) string { return string(p.Kind) },
@@ -59,7 +59,7 @@ func (a *app) namer(ctx context.Context) func(id string) string {
 	return func(id string) string { return a.nameColumn(ctx, id) }
 }
 
-func noteOn(p registry.RecoveryPoint) string {
+func noteOn(p record.RecoveryPoint) string {
 	var notes []string
 	if p.Obstacle != "" {
 		notes = append(notes, p.Obstacle)
@@ -89,7 +89,7 @@ func (c *volumeUndoCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	q := registry.Recovery{Volume: v.Name, From: v.Machine}
+	q := record.Recovery{Volume: v.Name, From: v.Machine}
 	q.Kept = c.Kept
 	results, err := deploy.UndoUpdate(ctx, a.api, q, a.recoverOptions(ctx, c.Yes))
 	if _, isUnitDown := errors.AsType[*deploy.UnitError](err); err != nil && !isUnitDown {
@@ -124,7 +124,7 @@ func (a *app) printUndo(ctx context.Context, failure error) {
 	a.note("  %s", point.Command(a.namer(ctx)))
 }
 
-func (a *app) printUndoneUnits(undo *registry.Undo) {
+func (a *app) printUndoneUnits(undo *record.Undo) {
 	for _, v := range undo.Units {
 		switch {
 		case !slices.Contains(undo.Changed, v.Unit):

@@ -11,7 +11,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type volumeFailoverCmd struct {
@@ -27,7 +27,7 @@ func (c *volumeFailoverCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, c.Machine, c.Yes)
+	return a.recover(ctx, record.Recovery{Cause: record.MoveFailover, Volume: v.Name, From: v.Machine}, c.Machine, c.Yes)
 }
 
 type volumeRestoreCmd struct {
@@ -54,7 +54,7 @@ func (c *volumeRestoreCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	q := registry.Recovery{Cause: registry.MoveRestore, Volume: c.Volume, RestoreOptions: registry.RestoreOptions{At: at, Kept: c.Kept, Dir: c.To, Partial: c.Partial}}
+	q := record.Recovery{Cause: record.MoveRestore, Volume: c.Volume, RestoreOptions: record.RestoreOptions{At: at, Kept: c.Kept, Dir: c.To, Partial: c.Partial}}
 	if c.All {
 		return c.restoreAll(ctx, a, at)
 	}
@@ -87,7 +87,7 @@ func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, at time.Time)
 }
 
 // recover carries out a fail-over or a restore.
-func (a *app) recover(ctx context.Context, q registry.Recovery, machine string, isConfirmed bool) error {
+func (a *app) recover(ctx context.Context, q record.Recovery, machine string, isConfirmed bool) error {
 	if machine != "" {
 		to, err := findMachines(ctx, a, machine)
 		if err != nil {
@@ -131,28 +131,28 @@ func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.Recov
 	}
 }
 
-func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk registry.Risk) {
+func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk record.Risk) {
 	v := plan.Volume
 	from := a.where(ctx, v)
 	switch risk.Kind {
-	case registry.RiskLostWrites:
+	case record.RiskLostWrites:
 		for _, h := range risk.Copies {
 			a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", a.nameColumn(ctx, h.Machine), localTime(h.Time), h.Describe(time.Now()), from)
 		}
-	case registry.RiskSharedData:
+	case record.RiskSharedData:
 		a.note("This replaces the data of the applications %s, which are one group.", strings.Join(risk.Applications, " and "))
-	case registry.RiskTwoWriters:
+	case record.RiskTwoWriters:
 		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, v.Name)
-	case registry.RiskNoBackup:
+	case record.RiskNoBackup:
 		a.note("These volumes get no backups, so their units go on without their data: %s", strings.Join(risk.Volumes, ", "))
-	case registry.RiskNewerCopies:
+	case record.RiskNewerCopies:
 		a.note("This also replaces the copies of volume %s, which are newer: %s. See: fleetctl volume failover --help", v.Name, a.copiesColumn(ctx, risk.Copies))
-	case registry.RiskOlderPoint:
+	case record.RiskOlderPoint:
 		a.note("Volume %s has newer data within reach:", v.Name)
 		for _, p := range risk.Newer {
 			a.note("  %s: %s", p.Describe(a.namer(ctx)), p.Command(a.namer(ctx)))
 		}
-	case registry.RiskUndo:
+	case record.RiskUndo:
 		a.note("Volume %s goes back to %s. Its later writes remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
 		for _, other := range plan.Move.Volumes {
 			if other.Name != v.Name {
@@ -191,7 +191,7 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 func localTime(t time.Time) string { return t.Local().Format(time.DateTime + " MST") }
 
 // copiesColumn lists the holders of a group.
-func (a *app) copiesColumn(ctx context.Context, holders []registry.Holder) string {
+func (a *app) copiesColumn(ctx context.Context, holders []record.Holder) string {
 	var all []string
 	for _, h := range holders {
 		all = append(all, fmt.Sprintf("%s (%s)", a.nameColumn(ctx, h.Machine), h.Describe(time.Now())))
@@ -200,8 +200,8 @@ func (a *app) copiesColumn(ctx context.Context, holders []registry.Holder) strin
 }
 
 // printKept prints a table of the kept data, if there is any. The data of a group is in the order of its records.
-func (a *app) printKept(ctx context.Context, groups registry.VolumeGroups) {
-	var rows []registry.KeptData
+func (a *app) printKept(ctx context.Context, groups record.VolumeGroups) {
+	var rows []record.KeptData
 	for _, g := range groups {
 		rows = append(rows, g.Kept...)
 	}
@@ -209,12 +209,12 @@ func (a *app) printKept(ctx context.Context, groups registry.VolumeGroups) {
 		return
 	}
 	a.say("")
-	printTable(ctx, a.out, tableFlags{}, []string{"kept", "host", "since", "volumes", "content"}, map[string]column[registry.KeptData]{
-		"kept":    func(_ context.Context, k registry.KeptData) string { return k.Name },
-		"host":    func(ctx context.Context, k registry.KeptData) string { return a.nameColumn(ctx, k.Machine) },
-		"since":   func(_ context.Context, k registry.KeptData) string { return localTime(k.Time) },
-		"volumes": func(_ context.Context, k registry.KeptData) string { return strings.Join(k.Volumes, ",") },
-		"content": func(_ context.Context, k registry.KeptData) string {
+	printTable(ctx, a.out, tableFlags{}, []string{"kept", "host", "since", "volumes", "content"}, map[string]column[record.KeptData]{
+		"kept":    func(_ context.Context, k record.KeptData) string { return k.Name },
+		"host":    func(ctx context.Context, k record.KeptData) string { return a.nameColumn(ctx, k.Machine) },
+		"since":   func(_ context.Context, k record.KeptData) string { return localTime(k.Time) },
+		"volumes": func(_ context.Context, k record.KeptData) string { return strings.Join(k.Volumes, ",") },
+		"content": func(_ context.Context, k record.KeptData) string {
 			switch {
 			case k.Update != nil:
 				return "from before an update, until " + localTime(k.Update.Expires)

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -53,7 +53,7 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 			a.warn(*e.Warning)
 		case e.Parted != nil && !slices.Contains(a.warned, e.Parted.String()):
 			a.warn(deploy.Warning{Text: e.Parted.String()})
-		case e.Rollout != nil && (e.Rollout.State != registry.RolloutPending || e.Rollout.Message != ""):
+		case e.Rollout != nil && (e.Rollout.State != record.RolloutPending || e.Rollout.Message != ""):
 			a.say("%s", a.describeRollout(ctx, *e.Rollout))
 			for _, line := range e.Rollout.Journal {
 				a.note("  %s", line)
@@ -112,9 +112,9 @@ func (a *app) failWithResult(ctx context.Context, prefix string, err error, resu
 		case !ok:
 		case code.IsWrongData(string(e.Verdict.Code)):
 			a.note("  see: fleetctl volume accept --help")
-		case e.Verdict.Kind == registry.Unplaced:
+		case e.Verdict.Kind == record.Unplaced:
 			a.note("  see: fleetctl explain %s", e.Unit)
-		case e.Verdict.Machine != "" && e.Verdict.Cause != registry.CauseRefused && e.Verdict.Kind != registry.Unknown:
+		case e.Verdict.Machine != "" && e.Verdict.Cause != record.CauseRefused && e.Verdict.Kind != record.Unknown:
 			reading, cancel := context.WithTimeout(ctx, 5*time.Second)
 			journal := a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: lastlines.Searched})
 			lines, _ := lastlines.Select(journal, func(e unit.JournalEntry) string { return e.Message }) // the reason is printed already

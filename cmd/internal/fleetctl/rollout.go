@@ -9,7 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // rolloutCmd has the subcommands of "fleetctl rollout". A rollout of a new file begins with
@@ -89,7 +89,7 @@ func findRollouts(ctx context.Context, a *app, args []string) (found []api.Rollo
 			}
 		}
 		for _, u := range api.MatchUnits(all, arg) {
-			if u.DesiredState == registry.Launched && !slices.Contains(without, u.Name) && !slices.ContainsFunc(found, func(r api.Rollout) bool { return r.Unit == u.Name }) {
+			if u.DesiredState == record.Launched && !slices.Contains(without, u.Name) && !slices.ContainsFunc(found, func(r api.Rollout) bool { return r.Unit == u.Name }) {
 				without = append(without, u.Name)
 			}
 		}
@@ -164,7 +164,7 @@ func (w *waiter) rolledOut(ctx context.Context, names []string) error {
 // describeRollout returns a line such as "rollout of web@1.service failed: unit has failed (exit-code)".
 func (a *app) describeRollout(ctx context.Context, r api.Rollout) string {
 	text := fmt.Sprintf("rollout of %s %s", r.Unit, r.State)
-	if len(r.Machines) > 0 && r.State == registry.RolloutUpdating {
+	if len(r.Machines) > 0 && r.State == record.RolloutUpdating {
 		text += fmt.Sprintf(": new file on %d machines", len(r.Machines))
 	}
 	if r.Message != "" {

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -29,7 +29,7 @@ func (c *secretSetCmd) Run(ctx context.Context, a *app) error {
 	if term.IsTerminal(int(a.in.Fd())) {
 		return fmt.Errorf("the terminal would show the value, use: fleetctl secret set %s < FILE", c.Name)
 	}
-	value, err := io.ReadAll(io.LimitReader(a.in, registry.MaxSecretBytes+1))
+	value, err := io.ReadAll(io.LimitReader(a.in, record.MaxSecretBytes+1))
 	if err != nil {
 		return err
 	}
@@ -61,9 +61,9 @@ func (c *secretListCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	columns := map[string]column[registry.SecretUse]{
-		"secret": func(_ context.Context, s registry.SecretUse) string { return s.Name },
-		"units":  func(_ context.Context, s registry.SecretUse) string { return strings.Join(s.Units, ",") },
+	columns := map[string]column[record.SecretUse]{
+		"secret": func(_ context.Context, s record.SecretUse) string { return s.Name },
+		"units":  func(_ context.Context, s record.SecretUse) string { return strings.Join(s.Units, ",") },
 	}
 	printTable(ctx, a.out, c.tableFlags, []string{"secret", "units"}, columns, all)
 	return nil

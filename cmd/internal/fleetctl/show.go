@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -133,7 +134,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 	if err != nil {
 		return shown, a.fail("Error retrieving state of Unit %s: %v", u.Name, err)
 	}
-	if !u.IsGlobal() && u.ActualState == registry.Inactive || len(states) == 0 {
+	if !u.IsGlobal() && u.ActualState == record.Inactive || len(states) == 0 {
 		showRun(ctx, a, status.LastRun)
 		if status.Verdict.Reason != "" {
 			defer a.note("It %s", status.Verdict)
@@ -148,34 +149,34 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 		if shown++; shown > 1 {
 			a.say("")
 		}
-		var v registry.Verdict
-		if i := slices.IndexFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Machine == s.MachineID }); i >= 0 {
+		var v record.Verdict
+		if i := slices.IndexFunc(status.Verdicts, func(v record.Verdict) bool { return v.Machine == s.MachineID }); i >= 0 {
 			v = status.Verdicts[i]
 		}
 		c.showState(ctx, a, u, s, v, status.LastRun)
-		if !v.OK && v.Kind != registry.Starting || !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState) {
+		if !v.OK && v.Kind != record.Starting || !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState) {
 			first = exitNotRunning
 		}
 	}
 	return shown, first
 }
 
-func showRun(ctx context.Context, a *app, run registry.JobRun) {
-	if run.Result == "" || run.Result == registry.JobWorked {
+func showRun(ctx context.Context, a *app, run record.JobRun) {
+	if run.Result == "" || run.Result == record.JobWorked {
 		return
 	}
 	text := run.Result + " on " + a.machineName(ctx, run.Machine, false)
 	if !run.Started.IsZero() {
 		text += run.Started.Local().Format(" at Mon 2006-01-02 15:04:05 MST")
 	}
-	if !run.Finished.IsZero() && run.Result != registry.JobInterrupted {
+	if !run.Finished.IsZero() && run.Result != record.JobInterrupted {
 		text += fmt.Sprintf(", status %d after %v", run.ExitCode, run.Finished.Sub(run.Started).Round(time.Second))
 	}
 	a.say(" Last run: %s", text)
 }
 
 // showState shows the state of a unit on one machine, with its last log lines.
-func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState, v registry.Verdict, run registry.JobRun) {
+func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState, v record.Verdict, run record.JobRun) {
 	title := u.Name
 	if f, err := u.File(); err == nil && description(f) != "" {
 		title += " - " + description(f)

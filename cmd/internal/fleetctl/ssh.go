@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -165,7 +166,7 @@ func (c *sshCmd) find(ctx context.Context, a *app) (id string, command []string,
 		return "", nil, fmt.Errorf("ambiguous argument, both machine and unit found for `%s`.\nPlease use flag `-m` or `-u` to refine the search", arg)
 	case notUnit == nil:
 		return home, command, nil
-	case !errors.Is(notMachine, registry.ErrMachineNotFound):
+	case !errors.Is(notMachine, record.ErrMachineNotFound):
 		return id, command, notMachine
 	case !errors.Is(notUnit, registry.ErrUnitNotFound):
 		return "", nil, notUnit

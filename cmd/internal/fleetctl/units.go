@@ -7,6 +7,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -51,7 +52,7 @@ func connectForUnits(ctx context.Context, a *app, args []string) (ok bool, err e
 // upload submits the units that are not in the registry, and waits until they are reported as
 // inactive. With --replace it also replaces existing units whose desired state is one of the
 // given states. It returns the names of the units for which it has started a rollout.
-func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replaceable ...registry.State) (rollouts []string, err error) {
+func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replaceable ...record.State) (rollouts []string, err error) {
 	if !f.Replace {
 		replaceable = nil
 	}
@@ -73,7 +74,7 @@ func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replacea
 		}
 	}
 	w := &waiter{app: a, attempts: attempts}
-	return rollouts, w.each(ctx, uploaded, "", w.state(registry.Inactive))
+	return rollouts, w.each(ctx, uploaded, "", w.state(record.Inactive))
 }
 
 type submitCmd struct {
@@ -85,7 +86,7 @@ func (c *submitCmd) Run(ctx context.Context, a *app) error {
 	if ok, err := c.connect(ctx, a); !ok {
 		return err
 	}
-	_, err := c.upload(ctx, a, 0, registry.Inactive)
+	_, err := c.upload(ctx, a, 0, record.Inactive)
 	return err
 }
 
@@ -99,10 +100,10 @@ func (c *loadCmd) Run(ctx context.Context, a *app) error {
 	if ok, err := c.connect(ctx, a); !ok {
 		return err
 	}
-	if _, err := c.upload(ctx, a, c.BlockAttempts, registry.Inactive, registry.Loaded); err != nil {
+	if _, err := c.upload(ctx, a, c.BlockAttempts, record.Inactive, record.Loaded); err != nil {
 		return err
 	}
-	changed, err := setDesiredState(ctx, a, unitNames(c.Units), registry.Loaded, "load")
+	changed, err := setDesiredState(ctx, a, unitNames(c.Units), record.Loaded, "load")
 	if err != nil {
 		return a.fail("Error loading units: %v", err)
 	}
@@ -111,7 +112,7 @@ func (c *loadCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	if err := w.each(ctx, changed, statesFailed, w.state(registry.Loaded)); err != nil {
+	if err := w.each(ctx, changed, statesFailed, w.state(record.Loaded)); err != nil {
 		return err
 	}
 	return w.working(ctx, changed)
@@ -127,7 +128,7 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 	if ok, err := c.connect(ctx, a); !ok {
 		return err
 	}
-	rollouts, err := c.upload(ctx, a, c.BlockAttempts, registry.Inactive, registry.Loaded, registry.Launched)
+	rollouts, err := c.upload(ctx, a, c.BlockAttempts, record.Inactive, record.Loaded, record.Launched)
 	if err != nil {
 		return err
 	}
@@ -142,9 +143,9 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
 	if c.BlockAttempts <= 0 { // it would extend the time limit
-		deploy.WaitForMost(ctx, a.api, changed, registry.Launched)
+		deploy.WaitForMost(ctx, a.api, changed, record.Launched)
 	}
-	if err := w.each(ctx, changed, statesFailed, w.state(registry.Launched)); err != nil {
+	if err := w.each(ctx, changed, statesFailed, w.state(record.Launched)); err != nil {
 		return err
 	}
 	if err := w.rolledOut(ctx, rollouts); err != nil {
@@ -158,7 +159,7 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 func launch(ctx context.Context, a *app, names, rollouts []string) (changed []string, before []api.Unit, err error) {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(rollouts, name) })
 	before, err = deploy.Launch(ctx, a.api, names)
-	return changedUnits(a, before, registry.Launched, "start"), before, err
+	return changedUnits(a, before, record.Launched, "start"), before, err
 }
 
 // started is working after a launch. Afterwards, the job of a timer waits for its timer again.
@@ -191,20 +192,20 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 	case stopping == nil:
 		return a.fail("Nothing has changed: %v", err)
 	}
-	names := changedUnits(a, stopping.Units, registry.Loaded, "stop")
+	names := changedUnits(a, stopping.Units, record.Loaded, "stop")
 	if err != nil {
 		return a.fail("Error stopping units: %v", err)
 	}
 	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	if err := c.wait(ctx, w, names, "stop", inTurn(w.state(registry.Loaded, registry.Inactive), w.stopped(stopping))); err != nil {
+	if err := c.wait(ctx, w, names, "stop", inTurn(w.state(record.Loaded, record.Inactive), w.stopped(stopping))); err != nil {
 		return err
 	}
 	confirm := w.stopped(stopping)
 	if c.NoBlock {
 		confirm = func(ctx context.Context, name string) error { return stopping.Check(ctx, a.api, name) }
 	}
-	unchanged := namesOf(slices.DeleteFunc(units, func(u api.Unit) bool { return u.DesiredState != registry.Loaded }))
+	unchanged := namesOf(slices.DeleteFunc(units, func(u api.Unit) bool { return u.DesiredState != record.Loaded }))
 	if err := (waitFlags{}).wait(ctx, w, unchanged, "stop", confirm); err != nil {
 		return err
 	}
@@ -223,12 +224,12 @@ func (c *unloadCmd) Run(ctx context.Context, a *app) error {
 	if err != nil || len(units) == 0 {
 		return err
 	}
-	names, err := setDesiredState(ctx, a, namesOf(units), registry.Inactive, "unload")
+	names, err := setDesiredState(ctx, a, namesOf(units), record.Inactive, "unload")
 	if err != nil {
 		return a.fail("Error unloading units: %v", err)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	if err := c.wait(ctx, w, names, "unload", inTurn(w.state(registry.Inactive), w.removed)); err != nil {
+	if err := c.wait(ctx, w, names, "unload", inTurn(w.state(record.Inactive), w.removed)); err != nil {
 		return err
 	}
 	a.note("Successfully unloaded units %v.", names)
@@ -268,15 +269,15 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	var names, launched, toLaunch []string
 	for _, u := range units {
 		switch u.DesiredState {
-		case registry.Inactive:
+		case record.Inactive:
 			a.note("Unable to restart unit %s in state inactive", u.Name)
 			continue
-		case registry.Launched:
+		case record.Launched:
 			launched = append(launched, u.Name)
 		}
 		names = append(names, u.Name)
 		stored, _ := u.Stored() // the start reports an invalid file
-		wouldRunTwice := u.DesiredState == registry.Launched && stored.Profile.Compose.MayEnd
+		wouldRunTwice := u.DesiredState == record.Launched && stored.Profile.Compose.MayEnd
 		if !wouldRunTwice {
 			toLaunch = append(toLaunch, u.Name)
 		}
@@ -289,7 +290,7 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}
-	if err := w.each(ctx, starting, statesFailed, w.state(registry.Launched)); err != nil {
+	if err := w.each(ctx, starting, statesFailed, w.state(record.Launched)); err != nil {
 		return err
 	}
 	return w.started(ctx, names, before)
@@ -316,7 +317,7 @@ func (w *waiter) printRestarts(ctx context.Context, names []string) error {
 			w.say("Triggered global unit %s stop", u.Name)
 			w.say("Triggered global unit %s start", u.Name)
 		} else if u.MachineID != "" {
-			for _, u.ActualState = range []registry.State{registry.Loaded, registry.Launched} {
+			for _, u.ActualState = range []record.State{record.Loaded, record.Launched} {
 				w.printState(ctx, u)
 			}
 		}
@@ -408,12 +409,12 @@ func namesOf(units []api.Unit) []string {
 // setDesiredState changes the desired state of units. It returns the names of the units
 // that the command must wait for: those whose desired state has changed, except global
 // units.
-func setDesiredState(ctx context.Context, a *app, names []string, desired registry.State, verb string) ([]string, error) {
+func setDesiredState(ctx context.Context, a *app, names []string, desired record.State, verb string) ([]string, error) {
 	before, err := deploy.SetDesiredState(ctx, a.api, names, desired)
 	return changedUnits(a, before, desired, verb), err
 }
 
-func changedUnits(a *app, before []api.Unit, desired registry.State, verb string) (changed []string) {
+func changedUnits(a *app, before []api.Unit, desired record.State, verb string) (changed []string) {
 	for _, u := range before {
 		switch {
 		case u.DesiredState == desired:

@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -36,19 +36,19 @@ type volumeListCmd struct {
 
 // Run lists the volumes. A unit that was destroyed stays in the list, because it gets its data back.
 func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
-	var groups registry.VolumeGroups
-	columns := map[string]column[registry.Volume]{
-		"copies": func(ctx context.Context, v registry.Volume) string {
+	var groups record.VolumeGroups
+	columns := map[string]column[record.Volume]{
+		"copies": func(ctx context.Context, v record.Volume) string {
 			return a.copiesColumn(ctx, groups.Of(v.Name, v.Machine).Holders)
 		},
-		"backup": func(_ context.Context, v registry.Volume) string {
+		"backup": func(_ context.Context, v record.Volume) string {
 			return groups.LastBackup(v).Describe(time.Now())
 		},
-		"volume":   func(_ context.Context, v registry.Volume) string { return v.Name },
-		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineColumn(ctx, v.Machine, c.Full) },
-		"host":     func(_ context.Context, v registry.Volume) string { return v.Host },
-		"location": func(_ context.Context, v registry.Volume) string { return location(v) },
-		"units": func(_ context.Context, v registry.Volume) string {
+		"volume":   func(_ context.Context, v record.Volume) string { return v.Name },
+		"machine":  func(ctx context.Context, v record.Volume) string { return a.machineColumn(ctx, v.Machine, c.Full) },
+		"host":     func(_ context.Context, v record.Volume) string { return v.Host },
+		"location": func(_ context.Context, v record.Volume) string { return location(v) },
+		"units": func(_ context.Context, v record.Volume) string {
 			var names []string
 			for _, u := range v.Users {
 				names = append(names, u.Unit)
@@ -70,8 +70,8 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 	}
 	if c.Output == "json" {
 		type row struct {
-			registry.Volume
-			Group registry.VolumeGroup `json:"group,omitzero"`
+			record.Volume
+			Group record.VolumeGroup `json:"group,omitzero"`
 		}
 		var rows []row
 		for _, v := range volumes {
@@ -80,7 +80,7 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 		printTable(ctx, a.out, c.tableFlags, nil, nil, rows)
 		return nil
 	}
-	isProtected := len(groups) > 0 || slices.ContainsFunc(volumes, func(v registry.Volume) bool { return !groups.LastBackup(v).Time.IsZero() })
+	isProtected := len(groups) > 0 || slices.ContainsFunc(volumes, func(v record.Volume) bool { return !groups.LastBackup(v).Time.IsZero() })
 	isForPeople := c.Fields == "volume,host,machine,units,location" && !c.NoLegend && isProtected // scripts keep their columns
 	if isForPeople {
 		fields = append(fields, "copies", "backup")
@@ -123,19 +123,19 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 }
 
 // findVolume returns the only record that matches. If there is none, it also prints the error.
-func (a *app) findVolume(ctx context.Context, name, machine, flag string) (v registry.Volume, err error) {
+func (a *app) findVolume(ctx context.Context, name, machine, flag string) (v record.Volume, err error) {
 	volumes, err := a.volumes(ctx)
-	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Name != name })
+	volumes = slices.DeleteFunc(volumes, func(v record.Volume) bool { return v.Name != name })
 	if err == nil && machine != "" {
-		holders := registry.Names{} // also removed machines
+		holders := record.Names{} // also removed machines
 		for _, v := range volumes {
-			holders[v.Machine] = registry.NamedMachine{Name: v.Host}
+			holders[v.Machine] = record.NamedMachine{Name: v.Host}
 		}
 		id, err := holders.Find(machine)
-		if err != nil && !errors.Is(err, registry.ErrMachineNotFound) {
+		if err != nil && !errors.Is(err, record.ErrMachineNotFound) {
 			return v, err
 		}
-		volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Machine != id })
+		volumes = slices.DeleteFunc(volumes, func(v record.Volume) bool { return v.Machine != id })
 	}
 	switch {
 	case err != nil:
@@ -226,16 +226,16 @@ func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 	return nil
 }
 
-func (a *app) volumes(ctx context.Context) ([]registry.Volume, error) {
+func (a *app) volumes(ctx context.Context) ([]record.Volume, error) {
 	if err := a.connect(ctx); err != nil {
 		return nil, err
 	}
 	all, err := a.api.Volumes(ctx)
-	return slices.DeleteFunc(all, func(v registry.Volume) bool { return v.Forgotten }), err
+	return slices.DeleteFunc(all, func(v record.Volume) bool { return v.Forgotten }), err
 }
 
 // where names the machine of a volume. The record of the volume has the name of a removed machine.
-func (a *app) where(ctx context.Context, v registry.Volume) string {
+func (a *app) where(ctx context.Context, v record.Volume) string {
 	if names := a.named(ctx, v.Machine); names[v.Machine].Name != "" {
 		return names.Of(v.Machine)
 	}
@@ -243,16 +243,16 @@ func (a *app) where(ctx context.Context, v registry.Volume) string {
 }
 
 // printLeft names the data that stays after a unit is destroyed.
-func (a *app) printLeft(ctx context.Context, volumes []registry.Volume) {
+func (a *app) printLeft(ctx context.Context, volumes []record.Volume) {
 	for _, v := range volumes {
 		a.say("Data stays on %s: %s", a.where(ctx, v), location(v))
 	}
 }
 
 // location tells where the files of a volume are on its machine.
-func location(v registry.Volume) string {
+func location(v record.Volume) string {
 	switch {
-	case slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return unit.Volume{Source: u.Source}.IsFolder() }):
+	case slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return unit.Volume{Source: u.Source}.IsFolder() }):
 		return path.Join(quadlet.DefaultDataDir, v.Name)
 	case strings.Contains(v.Name, "/"):
 		return v.Name

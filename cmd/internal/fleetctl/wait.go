@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The flag --block-attempts limits the waiting time, in units of attemptTime.
@@ -78,7 +78,7 @@ func (w *waiter) limit(ctx context.Context, cause error) (context.Context, conte
 
 // state returns a function that waits until a unit is in one of the given states, and then
 // prints the state.
-func (w *waiter) state(states ...registry.State) func(context.Context, string) error {
+func (w *waiter) state(states ...record.State) func(context.Context, string) error {
 	return func(ctx context.Context, name string) error {
 		limited, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to report state %s", name, states[0]))
 		defer cancel()
@@ -86,7 +86,7 @@ func (w *waiter) state(states ...registry.State) func(context.Context, string) e
 		defer cancelFirst()
 		u, err := deploy.WaitForState(firstAttempt, w.api, name, states...)
 		if errors.Is(err, errTimeout) {
-			if states[0] != registry.Inactive && u.MachineID == "" {
+			if states[0] != record.Inactive && u.MachineID == "" {
 				w.explainUnplaced(ctx, name)
 			}
 			u, err = deploy.WaitForState(limited, w.api, name, states...)
@@ -105,7 +105,7 @@ func (w *waiter) printState(ctx context.Context, u api.Unit) {
 	w.output.Lock()
 	defer w.output.Unlock()
 	where := ""
-	if u.MachineID != "" && u.ActualState != registry.Inactive {
+	if u.MachineID != "" && u.ActualState != record.Inactive {
 		where = " on " + w.machineColumn(ctx, u.MachineID, false)
 	}
 	w.say("Unit %s %s%s", u.Name, u.ActualState, where)

@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/memory"
 )
@@ -81,7 +82,7 @@ func TestManyMachines(t *testing.T) {
 		a := must(agent.New(agent.Config{
 			Registry: registry.New(dialStore(urls[0]), registry.Config{}),
 			Runner:   countingRunner{memory.New(), &started},
-			Machine:  registry.Machine{ID: fmt.Sprint("m", i)},
+			Machine:  record.Machine{ID: fmt.Sprint("m", i)},
 		}))
 		ctx, cancel := context.WithCancel(ctx)
 		killLast = cancel
@@ -107,7 +108,7 @@ func TestManyMachines(t *testing.T) {
 	for i := range units {
 		clients.Go(func() error {
 			return fleet.PutUnit(ctx, api.Unit{
-				Name: fmt.Sprintf("app%d@%d.service", i/20, i%20), DesiredState: registry.Launched,
+				Name: fmt.Sprintf("app%d@%d.service", i/20, i%20), DesiredState: record.Launched,
 				Options: []api.Option{{Section: "Service", Name: "ExecStart", Value: fmt.Sprint("/bin/app ", i/20)}},
 			})
 		})
@@ -116,7 +117,7 @@ func TestManyMachines(t *testing.T) {
 	await("all units", func() bool { return started.Load() >= int64(units) })
 	await("their states", func() bool {
 		states := must(registry.New(store, registry.Config{}).States(ctx, ""))
-		return len(states) == units && !slices.ContainsFunc(states, func(s registry.UnitState) bool { return s.State.Active != "active" })
+		return len(states) == units && !slices.ContainsFunc(states, func(s record.UnitState) bool { return s.State.Active != "active" })
 	})
 	t.Logf("%d units submitted and running on %d machines: %v", units, machines, time.Since(start).Round(time.Millisecond))
 

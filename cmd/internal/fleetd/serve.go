@@ -20,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -161,12 +162,12 @@ func dump(ctx context.Context, out io.Writer, machine string, f *fleet.Fleet) er
 	type unitState struct{ LoadState, ActiveState, SubState, MachineID, UnitHash, UnitName string }
 	var server struct {
 		Agent struct {
-			Cache struct{ TargetStates map[string]registry.State }
+			Cache struct{ TargetStates map[string]record.State }
 		}
 		UnitStatePublisher struct{ Cache, ToPublish map[string]unitState }
 		UnitStateGenerator struct{ Subscribed []string }
 	}
-	server.Agent.Cache.TargetStates = map[string]registry.State{}
+	server.Agent.Cache.TargetStates = map[string]record.State{}
 	server.UnitStatePublisher.Cache = map[string]unitState{}
 	server.UnitStatePublisher.ToPublish = map[string]unitState{}
 	server.UnitStateGenerator.Subscribed = []string{}
@@ -175,9 +176,9 @@ func dump(ctx context.Context, out io.Writer, machine string, f *fleet.Fleet) er
 		return err
 	}
 	for _, s := range states {
-		server.Agent.Cache.TargetStates[s.Name] = registry.Loaded
+		server.Agent.Cache.TargetStates[s.Name] = record.Loaded
 		if s.Started {
-			server.Agent.Cache.TargetStates[s.Name] = registry.Launched
+			server.Agent.Cache.TargetStates[s.Name] = record.Launched
 		}
 		server.UnitStatePublisher.Cache[s.Name] = unitState{s.Load, s.Active, s.Sub, machine, s.Hash.String(), s.Name}
 		server.UnitStateGenerator.Subscribed = append(server.UnitStateGenerator.Subscribed, s.Name)

@@ -21,7 +21,7 @@ import (
 	strakeyaml "github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -121,7 +121,7 @@ func (p *process) load() (*settings, error) {
 	if _, err := s.remoteAPI(log); err != nil {
 		return nil, err
 	}
-	if err := s.describe(&registry.Machine{}); err != nil {
+	if err := s.describe(&record.Machine{}); err != nil {
 		return nil, err
 	}
 	if s.SecretKeyFile != "" {
@@ -214,7 +214,7 @@ func (s *settings) etcd(log *slog.Logger) (*client.Client, error) {
 func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Second)) }
 
 // describe replaces the parts of m that are set.
-func (s *settings) describe(m *registry.Machine) (err error) {
+func (s *settings) describe(m *record.Machine) (err error) {
 	m.Dedicated, m.Metadata = s.Dedicated, ParseMetadata(s.Metadata)
 	m.Capabilities = map[string]bool{"DISABLE_ENGINE": s.DisableEngine, "GRPC": false}
 	if s.PublicIP != "" {

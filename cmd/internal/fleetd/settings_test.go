@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func loadArgs(stderr io.Writer, args ...string) (*settings, error) {
@@ -92,7 +92,7 @@ metadata=ignored
 	if err != nil || strings.Join(c.Endpoints(), " ") != "http://a:2379 http://b:2379" {
 		t.Errorf("got endpoints %v, %v", c.Endpoints(), err)
 	}
-	var m registry.Machine
+	var m record.Machine
 	if err := s.describe(&m); err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestInvalidSettingsAreNamed(t *testing.T) {
 		{settings{PortRange: "9-8"}, "--port-range: "},
 		{settings{PortRange: "80"}, "--port-range: "},
 	} {
-		if err := tt.s.describe(&registry.Machine{}); err == nil || !strings.HasPrefix(err.Error(), tt.want) {
+		if err := tt.s.describe(&record.Machine{}); err == nil || !strings.HasPrefix(err.Error(), tt.want) {
 			t.Errorf("%+v: got %v, want %s", tt.s, err, tt.want)
 		}
 	}

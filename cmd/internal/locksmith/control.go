@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -76,7 +77,7 @@ func (a holderArg) open(g *globals, ttl time.Duration) (*reboot.Semaphore, strin
 }
 
 // names returns the names of fleet's machines by holder. The cluster may run no fleet, or deny access to its keys.
-func (g *globals) names(ctx context.Context) registry.Names {
+func (g *globals) names(ctx context.Context) record.Names {
 	store, err := g.store()
 	if err != nil {
 		return nil
@@ -89,7 +90,7 @@ func (g *globals) names(ctx context.Context) registry.Names {
 }
 
 // holderName does not shorten a holder without a name, because it may be any text.
-func holderName(names registry.Names, holder string) string {
+func holderName(names record.Names, holder string) string {
 	if names[holder].Name == "" {
 		return holder
 	}
@@ -252,7 +253,7 @@ func (c *statusCmd) printGroup(ctx context.Context, g *globals) error {
 	return nil
 }
 
-func printSlots(ctx context.Context, sem *reboot.Semaphore, names registry.Names) error {
+func printSlots(ctx context.Context, sem *reboot.Semaphore, names record.Names) error {
 	e, err := sem.LastEviction(ctx)
 	if err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -56,7 +57,7 @@ func TestScripts(t *testing.T) {
 }
 
 func storeName(ts *testscript.TestScript, _ bool, args []string) {
-	m := registry.Machine{ID: args[0], Facts: map[string]string{"hostname": args[1]}}
+	m := record.Machine{ID: args[0], Facts: map[string]string{"hostname": args[1]}}
 	reg, err := ts.Value("registry").(*registry.Registry).Join(context.Background(), m, "1", time.Minute)
 	ts.Check(err)
 	ts.Check(reg.Leave(context.Background()))

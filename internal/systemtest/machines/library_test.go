@@ -33,6 +33,7 @@ import (
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -120,10 +121,10 @@ func TestAProgramServesTheNamesOfUnits(t *testing.T) {
 	ok(t, err)
 
 	f := parseUnit(t, "[X-Fleet]\nGlobal=true\n")
-	_, err = reg.Join(ctx, registry.Machine{ID: "m1", PublicIP: netip.MustParseAddr("192.0.2.1")}, "1", time.Hour)
+	_, err = reg.Join(ctx, record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("192.0.2.1")}, "1", time.Hour)
 	ok(t, err)
-	ok(t, reg.CreateUnit(ctx, "web.service", f, registry.Launched))
-	ok(t, reg.PublishState(ctx, registry.UnitState{Unit: "web.service", Machine: "m1", State: unit.State{Hash: f.Hash(), Active: "active"}}, time.Hour))
+	ok(t, reg.CreateUnit(ctx, "web.service", f, record.Launched))
+	ok(t, reg.PublishState(ctx, record.UnitState{Unit: "web.service", Machine: "m1", State: unit.State{Hash: f.Hash(), Active: "active"}}, time.Hour))
 	udp, err := net.ListenPacket("udp", "127.0.0.153:53")
 	ok(t, err)
 	tcp, err := net.Listen("tcp", "127.0.0.153:53")

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
@@ -83,7 +83,7 @@ func TestAProgramRunsAContainer(t *testing.T) {
 		background(t, a.Run)
 		background(t, e.Run)
 
-		ok(t, reg.CreateUnit(ctx, "web.container", parseUnit(t, text+"[X-Fleet]\nMachineMetadata=disk=ssd\n"), registry.Launched))
+		ok(t, reg.CreateUnit(ctx, "web.container", parseUnit(t, text+"[X-Fleet]\nMachineMetadata=disk=ssd\n"), record.Launched))
 		awaitHere(t, get, "ok")
 		ok(t, a.Shutdown(ctx))
 		awaitHere(t, count, "containers: 0")

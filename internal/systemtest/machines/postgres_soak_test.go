@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 var (
@@ -291,8 +291,8 @@ func (s *postgresSoak) settle() {
 	})
 }
 
-func hasFoundKept(g registry.VolumeGroup) bool {
-	return g.ID != "" && !slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool { return k.Snapshot == "" })
+func hasFoundKept(g record.VolumeGroup) bool {
+	return g.ID != "" && !slices.ContainsFunc(g.Kept, func(k record.KeptData) bool { return k.Snapshot == "" })
 }
 
 // compareCopies requires that the copy of the holder has the bytes of its original. A move would show only some differences.

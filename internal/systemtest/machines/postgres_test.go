@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const (
@@ -185,10 +185,10 @@ func (p *postgres) missing(machine, port int, commits []commit) []commit {
 }
 
 // onlyGroup returns the record of the volumes with Copies=, or the zero value if the machine does not answer.
-func (s *site) onlyGroup(m *machinelab.Machine) registry.VolumeGroup {
-	var list struct{ Groups registry.VolumeGroups }
+func (s *site) onlyGroup(m *machinelab.Machine) record.VolumeGroup {
+	var list struct{ Groups record.VolumeGroups }
 	if s.askFleet(m, "volumes", &list) != nil || len(list.Groups) == 0 {
-		return registry.VolumeGroup{}
+		return record.VolumeGroup{}
 	}
 	return list.Groups[0]
 }
@@ -217,7 +217,7 @@ func (s *site) askFleet(m *machinelab.Machine, path string, result any) error {
 // awaitCopy waits until the only holder has a snapshot from after the call.
 func (p *postgres) awaitCopy() (source, holder int) {
 	p.Helper()
-	var g registry.VolumeGroup
+	var g record.VolumeGroup
 	start := time.Now()
 	p.await("a new copy", func() bool {
 		g = p.onlyGroup(p.machines[0])

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 var (
@@ -201,7 +201,7 @@ func (s *soak) settle(isCrash bool) {
 				kept = append(kept, s.takeKept(k)...)
 			}
 		}
-		return allAnswer && slices.ContainsFunc(g.Holders, registry.Holder.IsCurrent) &&
+		return allAnswer && slices.ContainsFunc(g.Holders, record.Holder.IsCurrent) &&
 			strings.Contains(status, "Everything runs as desired") && strings.Count(status, "  up  ") == len(s.machines)
 	})
 	for _, db := range soakDatabases {
@@ -226,7 +226,7 @@ func (s *soak) settle(isCrash bool) {
 }
 
 // takeKept returns the rows in kept data of the ledger, and forgets that data.
-func (s *soak) takeKept(k registry.KeptData) []string {
+func (s *soak) takeKept(k record.KeptData) []string {
 	run(s.T, s.client, "fleetctl volume restore ledger --to /root/kept --kept "+k.Name+" && fleetctl volume forget --kept "+k.Name)
 	keeper := slices.IndexFunc(s.machines, func(m *machinelab.Machine) bool {
 		return strings.HasPrefix(run(s.T, m, "cat /etc/machine-id"), k.Machine)

@@ -27,7 +27,7 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Parts of the machine that units may not use, so that its own services keep running.
@@ -38,17 +38,17 @@ const (
 
 // Read returns the description of this machine. It returns an error if the machine has no ID. The
 // address is the zero Addr if there is no route to other networks.
-func Read() (registry.Machine, error) {
+func Read() (record.Machine, error) {
 	id, err := machineid.Read("/")
 	if err != nil {
-		return registry.Machine{}, fmt.Errorf("unable to determine local machine ID: %w", err)
+		return record.Machine{}, fmt.Errorf("unable to determine local machine ID: %w", err)
 	}
 	return Describe(id)
 }
 
 // Describe is like Read, with an ID of your choice.
-func Describe(id string) (m registry.Machine, err error) {
-	m = registry.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
+func Describe(id string) (m record.Machine, err error) {
+	m = record.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
 	if out, err := command.Output(context.Background(), 10*time.Second, "systemctl", "--version"); err == nil {
 		m.Facts["systemd"] = systemdVersion(string(out))
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
@@ -45,7 +46,7 @@ type link struct{ Text, Target string }
 
 type rolloutRow struct {
 	Unit    string
-	State   registry.RolloutState
+	State   record.RolloutState
 	Message string
 }
 
@@ -77,7 +78,7 @@ func (s *snapshot) application(segment string) *api.Application {
 }
 
 // unitsOf returns the units of an application that the overview has.
-func (s *snapshot) unitsOf(a api.Application) (all []registry.UnitSummary) {
+func (s *snapshot) unitsOf(a api.Application) (all []status.UnitSummary) {
 	for _, name := range a.Units {
 		if u := s.unit(name); u != nil {
 			all = append(all, *u)
@@ -137,7 +138,7 @@ func (s *snapshot) applicationRow(a api.Application, loggedIn bool) applicationR
 			r.Message = "log in to read the reason"
 		}
 		row.Rollouts = append(row.Rollouts, r)
-		if r.State == registry.RolloutFailed && len(row.Works.Notes) == 0 {
+		if r.State == record.RolloutFailed && len(row.Works.Notes) == 0 {
 			row.Works.Notes = []string{"the last rollout of " + u.Name + " has failed"}
 		}
 	}
@@ -222,7 +223,7 @@ func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal 
 		Timeline:       s.timeline(func(name string) bool { return slices.Contains(a.Units, name) }, loggedIn),
 	}
 	for _, f := range a.Findings {
-		n := registry.Notice{Code: f.Code, Subject: f.Subject, Machine: f.Machine, Text: f.Text, Advice: f.Advice, Problem: f.Problem}
+		n := record.Notice{Code: f.Code, Subject: f.Subject, Machine: f.Machine, Text: f.Text, Advice: f.Advice, Problem: f.Problem}
 		v.Notices = append(v.Notices, s.findingOf(n, loggedIn))
 	}
 	var rows []unitRow
@@ -237,7 +238,7 @@ func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal 
 	return v
 }
 
-func imagesOf(units []registry.UnitSummary) (all []imageRow) {
+func imagesOf(units []status.UnitSummary) (all []imageRow) {
 	for _, u := range units {
 		for _, use := range u.Profile.Images {
 			i := slices.IndexFunc(all, func(r imageRow) bool { return r.Name == use.Name })
@@ -253,7 +254,7 @@ func imagesOf(units []registry.UnitSummary) (all []imageRow) {
 }
 
 // digestsOf returns the versions of an image that the machines of a unit report.
-func digestsOf(u registry.UnitSummary, image string) (all []string) {
+func digestsOf(u status.UnitSummary, image string) (all []string) {
 	baseOf := func(name string) string {
 		name, _, _ = strings.Cut(name, "@")
 		name, _, _ = strings.Cut(name[strings.LastIndex(name, "/")+1:], ":")

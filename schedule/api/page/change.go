@@ -9,8 +9,9 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -39,7 +40,7 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case name == "":
 		var state schedule.MachineState
-		if state, err = registry.ParseMachineState(action); err == nil {
+		if state, err = record.ParseMachineState(action); err == nil {
 			names, _ := reg.Names(ctx) // without them, the event has the short ID
 			text = author.MachineChange(names.Of(r.PathValue("machine")), state)
 			back, err = "/", reg.SetMachineState(ctx, r.PathValue("machine"), state)
@@ -52,8 +53,8 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 	case action == "undo":
 		text, err = "undone the rollout of "+name, reg.UndoRollout(ctx, name)
 	default:
-		text = author.StateChange(registry.Unit{Name: name, DesiredState: registry.Launched}, registry.State(action))
-		err = reg.SetDesiredState(ctx, name, registry.State(action))
+		text = author.StateChange(record.Unit{Name: name, DesiredState: record.Launched}, record.State(action))
+		err = reg.SetDesiredState(ctx, name, record.State(action))
 	}
 	if err != nil {
 		p.send(w, http.StatusConflict, view{User: user, Error: "The change failed: " + err.Error()})
@@ -89,13 +90,13 @@ func (p *Page) ask(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case s.StoreErr != nil:
 		v.Error = "The store is unavailable, so no change is possible."
-	case u != nil && q.Action == string(registry.Loaded):
+	case u != nil && q.Action == string(record.Loaded):
 		q.Title, q.Button, q.Effects = "Stop "+u.Name+"?", "Stop", s.effectsOfStop(u)
 	case u != nil && q.Action == "undo" && u.Rollout != nil:
 		q.Title, q.Button, q.Diff = "Undo the rollout of "+u.Name+"?", "Undo", p.diff(r, u.Name, u.Rollout.New, u.Rollout.Old)
 		q.Effects = append([]string{u.Name + " restarts with its previous file. Its data does not go back."}, sentence("These units restart, too: ", s.dependents(u.Name))...)
-	case slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id }):
-		q.Title, q.Button, q.Action, q.Back = "Drain "+s.MachineName(id)+"?", "Drain", registry.FormatMachineState(schedule.Draining), "/"
+	case slices.ContainsFunc(s.Overview.Machines, func(m record.Machine) bool { return m.ID == id }):
+		q.Title, q.Button, q.Action, q.Back = "Drain "+s.MachineName(id)+"?", "Drain", record.FormatMachineState(schedule.Draining), "/"
 		q.Effects = s.effectsOfDrain(id)
 	default:
 		v.Error = "There is no such unit, machine or action."
@@ -116,14 +117,14 @@ func sentence(start string, names []string) []string {
 }
 
 func (s *snapshot) dependents(name string) []string {
-	units := make([]registry.Unit, len(s.Overview.Units))
+	units := make([]record.Unit, len(s.Overview.Units))
 	for i, u := range s.Overview.Units {
 		units[i] = u.Unit
 	}
 	return unittext.Dependents(units, name)
 }
 
-func (s *snapshot) effectsOfStop(u *registry.UnitSummary) []string {
+func (s *snapshot) effectsOfStop(u *status.UnitSummary) []string {
 	var machines []string
 	for _, state := range u.States {
 		machines = append(machines, s.MachineName(state.Machine))
@@ -138,7 +139,7 @@ func (s *snapshot) effectsOfStop(u *registry.UnitSummary) []string {
 		for _, route := range other.Options.Routes {
 			if hit := stops || isProxy && route.Host != ""; hit && !slices.Contains(frontends, route.Frontend) {
 				frontends = append(frontends, route.Frontend)
-			} else if !hit && other.Verdict.Kind == registry.Working {
+			} else if !hit && other.Verdict.Kind == record.Working {
 				left[route.Frontend] = true
 			}
 		}
@@ -155,7 +156,7 @@ func (s *snapshot) effectsOfDrain(id string) []string {
 	layout := s.Overview.Layout
 	var withCopy, moving, staying []string
 	for _, g := range layout.VolumeGroups() {
-		if m, err := layout.PlanGroupMove(g, registry.MoveDrain, ""); err == nil && g.Copies > 1 {
+		if m, err := layout.PlanGroupMove(g, record.MoveDrain, ""); err == nil && g.Copies > 1 {
 			withCopy = append(withCopy, m.Units...)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // This file decides what a visitor sees of a finding or an event. A reader without a login may not see unit files.
@@ -12,7 +12,7 @@ import (
 
 // finding is a problem or a warning. Unit is set if a link to it stands before the text.
 type finding struct {
-	registry.Notice
+	record.Notice
 	Unit string
 }
 
@@ -27,7 +27,7 @@ func (f finding) Label() string {
 	return "Warning"
 }
 
-func (s *snapshot) findingOf(n registry.Notice, loggedIn bool) finding {
+func (s *snapshot) findingOf(n record.Notice, loggedIn bool) finding {
 	id := code.ID{Code: string(n.Code), Subject: n.Subject}
 	if id.Code == "" { // from a Config.Status that was written for an earlier release
 		id = code.OfOldFinding(n.Text, n.Advice, n.Problem)
@@ -48,7 +48,7 @@ func (s *snapshot) findingOf(n registry.Notice, loggedIn bool) finding {
 	return f
 }
 
-func findingQuotesFile(id code.ID, v registry.Verdict) bool {
+func findingQuotesFile(id code.ID, v record.Verdict) bool {
 	switch id.Fault().Code {
 	case code.UnitDown:
 		return verdictQuotesFile(v)
@@ -58,15 +58,15 @@ func findingQuotesFile(id code.ID, v registry.Verdict) bool {
 	return false
 }
 
-func verdictQuotesFile(v registry.Verdict) bool {
-	return v.Cause == registry.CauseLoad && !code.IsWrongData(string(v.Code))
+func verdictQuotesFile(v record.Verdict) bool {
+	return v.Cause == record.CauseLoad && !code.IsWrongData(string(v.Code))
 }
 
-func eventQuotesFile(e registry.Event) bool {
+func eventQuotesFile(e record.Event) bool {
 	switch e.Kind {
-	case registry.EventRollout, registry.EventFailure, registry.EventAlert:
+	case record.EventRollout, record.EventFailure, record.EventAlert:
 		return true
-	case registry.EventMachineLost:
+	case record.EventMachineLost:
 		return false
 	}
 	return e.Problem // planned work that has failed quotes the verdicts on its units

@@ -14,6 +14,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,7 +35,7 @@ const (
 type journalChoice struct{ ID, Name string }
 
 // journalChoices returns nil if no machine has the units.
-func (s *snapshot) journalChoices(units []registry.UnitSummary) (all []journalChoice) {
+func (s *snapshot) journalChoices(units []status.UnitSummary) (all []journalChoice) {
 	places := s.logPlaces(units)
 	for _, l := range places.Present {
 		all = distinct.Append(all, journalChoice{l.MachineID, s.MachineName(l.MachineID)})
@@ -51,7 +53,7 @@ func (s *snapshot) journalChoices(units []registry.UnitSummary) (all []journalCh
 }
 
 // logPlaces returns the machines that have the units now, and the registered machines that their events name.
-func (s *snapshot) logPlaces(units []registry.UnitSummary) (p api.LogPlaces) {
+func (s *snapshot) logPlaces(units []status.UnitSummary) (p api.LogPlaces) {
 	selected := map[string]bool{}
 	seen := map[api.UnitLog]bool{}
 	add := func(list *[]api.UnitLog, name, machine string) {
@@ -72,7 +74,7 @@ func (s *snapshot) logPlaces(units []registry.UnitSummary) (p api.LogPlaces) {
 	}
 	for _, e := range s.events {
 		for _, id := range []string{e.From, e.Machine} {
-			if slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id }) {
+			if slices.ContainsFunc(s.Overview.Machines, func(m record.Machine) bool { return m.ID == id }) {
 				add(&p.Earlier, e.Unit, id)
 			}
 		}
@@ -82,7 +84,7 @@ func (s *snapshot) logPlaces(units []registry.UnitSummary) (p api.LogPlaces) {
 
 // placesFor returns the journals that the path of a request selects. The store must be available.
 func (s *snapshot) placesFor(r *http.Request) (api.LogPlaces, error) {
-	var units []registry.UnitSummary
+	var units []status.UnitSummary
 	machine := r.PathValue("machine")
 	switch u, a := s.unit(r.PathValue("unit")), s.application(r.PathValue("application")); {
 	case u != nil && machine != allMachines:

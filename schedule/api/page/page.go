@@ -31,6 +31,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 )
@@ -55,7 +57,7 @@ type Config struct {
 	Reboots func(context.Context) ([]RebootGroup, error)
 	// Expected returns all machines of the cluster, for the default Status. If one of them is not in
 	// the registry, the page shows it as down. Default: none.
-	Expected func() []registry.Machine
+	Expected func() []record.Machine
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
 	// MustLogIn reports whether a client in Readers needs a login nevertheless. Default: none does.
@@ -123,11 +125,11 @@ type view struct {
 }
 
 // read returns the view of the whole cluster, or of the application or the unit in the path.
-func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
+func (p *Page) read(r *http.Request, s *snapshot) (v view, st int) {
 	name, role, filter := r.PathValue("unit"), p.roleOf(r), strings.TrimSpace(r.FormValue("filter"))
-	v, status = view{Title: name, User: api.CallerOf(r.Context()), Live: true}, http.StatusOK
+	v, st = view{Title: name, User: api.CallerOf(r.Context()), Live: true}, http.StatusOK
 	if s.StoreErr != nil {
-		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Units without AtMostOnce= keep running.", s.StoreErr), http.StatusServiceUnavailable
+		v.Error, st = fmt.Sprintf("The store is unavailable (%v). Units without AtMostOnce= keep running.", s.StoreErr), http.StatusServiceUnavailable
 	}
 	if segment := r.PathValue("application"); segment != "" {
 		if a := s.application(segment); a != nil {
@@ -136,7 +138,7 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 			v.Content = p.html("application", application)
 		} else if s.StoreErr == nil {
 			v.Error = "The application " + segment + " does not exist."
-			status = http.StatusNotFound
+			st = http.StatusNotFound
 		}
 	} else if name == "" && filter != "" {
 		v.Content = p.html("cluster", s.clusterView(role, filter))
@@ -144,16 +146,16 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 		v.Content = template.HTML(s.content[role]())
 	} else if u, ok := s.unitView(name, role); ok {
 		if u.LoggedIn && p.cfg.Journal != nil {
-			u.Journals = s.journalChoices([]registry.UnitSummary{u.UnitSummary})
+			u.Journals = s.journalChoices([]status.UnitSummary{u.UnitSummary})
 		}
 		if u.LoggedIn && u.Rollout != nil {
 			u.Diff = p.diff(r, name, u.Rollout.Old, u.Rollout.New)
 		}
 		v.Content = p.html("unit", u)
 	} else if s.StoreErr == nil {
-		v.Error, status = "The unit "+name+" does not exist.", http.StatusNotFound
+		v.Error, st = "The unit "+name+" does not exist.", http.StatusNotFound
 	}
-	return v, status
+	return v, st
 }
 
 // show sends a page. To an EventSource it sends the content of the page after each change.

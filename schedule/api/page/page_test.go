@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -23,7 +24,7 @@ func TestEachClientHasOnlyItsLevelOfAccess(t *testing.T) {
 		defer store.Close()
 		reg := registry.New(store, registry.Config{})
 		file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/confidential\n"))
-		if err := reg.CreateUnit(t.Context(), "db.service", file, registry.Launched); err != nil {
+		if err := reg.CreateUnit(t.Context(), "db.service", file, record.Launched); err != nil {
 			t.Fatal(err)
 		}
 		p := page.New(page.Config{Registry: reg, Journal: &api.Client{}, Readers: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})

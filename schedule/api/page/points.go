@@ -4,23 +4,24 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // safetyOf returns a line for each recovery point of a group, newest first. The copies and the backup that do not
 // exist yet come last.
-func safetyOf(l *registry.Layout, g registry.VolumeGroup, name func(id string) string) (lines []string) {
+func safetyOf(l *layout.Layout, g record.VolumeGroup, name func(id string) string) (lines []string) {
 	now := time.Now()
-	copyOn := func(h registry.Holder) string { return "copy on " + name(h.Machine) + ": " + h.Describe(now) }
+	copyOn := func(h record.Holder) string { return "copy on " + name(h.Machine) + ": " + h.Describe(now) }
 	backup := "backup: " + g.Backup.Describe(now)
 	for _, p := range l.RecoveryPoints(g, nil) {
 		age := max(now.Sub(p.Time), 0).Round(time.Second)
 		switch p.Kind {
-		case registry.PointCopy:
+		case record.PointCopy:
 			lines = append(lines, copyOn(*g.Holder(p.Machine)))
-		case registry.PointBackup:
+		case record.PointBackup:
 			lines = append(lines, backup)
-		case registry.PointUpdate:
+		case record.PointUpdate:
 			lines = append(lines, fmt.Sprintf("before an update, on %s as %s: %v old", name(p.Machine), p.Name, age))
 		default:
 			lines = append(lines, fmt.Sprintf("kept on %s as %s: %v old", name(p.Machine), p.Name, age))
@@ -44,7 +45,7 @@ func safetyOf(l *registry.Layout, g registry.VolumeGroup, name func(id string) s
 type pointRow struct{ Text, Age, Obstacle, Command string }
 
 // pointRows returns the recovery points of each group that has one of the volumes, newest first.
-func (s *snapshot) pointRows(volumes []registry.Volume) (all []pointRow) {
+func (s *snapshot) pointRows(volumes []record.Volume) (all []pointRow) {
 	l := s.Overview.Layout
 	seen := map[string]bool{}
 	for _, v := range volumes {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 )
 
@@ -28,8 +28,8 @@ type snapshot struct {
 	Status
 	usage                 map[string]fetched // by machine ID
 	requests              requestCounts
-	events                []registry.Event
-	volumes               []registry.Volume
+	events                []record.Event
+	volumes               []record.Volume
 	eventsErr, volumesErr error
 
 	expires time.Time

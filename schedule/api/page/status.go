@@ -8,18 +8,19 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Status is the state of a cluster, in the words that the page shows.
 type Status struct {
 	// Findings are all problems and warnings. The page adds none from Overview.
-	Findings []registry.Notice
+	Findings []record.Notice
 	// Machines lists the machines, also if they are down. The page adds each machine that only Overview has.
 	Machines []Machine
 	// StoreErr is set if the store does not answer. The fields below are then empty.
 	StoreErr error
-	Overview registry.Overview
+	Overview status.Overview
 	Reboots  []RebootGroup
 	Systems  []System
 	Services []Service
@@ -68,7 +69,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	if s.Overview, err = c.Registry.Overview(ctx); err == nil && c.Reboots != nil {
 		s.Reboots, err = c.Reboots(ctx)
 	}
-	var expected []registry.Machine
+	var expected []record.Machine
 	if c.Expected != nil {
 		expected = c.Expected()
 	}
@@ -81,10 +82,10 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	}
 
 	names := s.Overview.Layout.Names()
-	addDown := func(m registry.Machine, isProblem bool) {
+	addDown := func(m record.Machine, isProblem bool) {
 		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
 			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})
-			s.Findings = append(s.Findings, registry.Notice{
+			s.Findings = append(s.Findings, record.Notice{
 				Code:    code.MachineUnreachable,
 				Subject: m.Name(),
 				Machine: m.Name(),
@@ -97,7 +98,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 		addDown(m, true)
 	}
 	for _, id := range slices.Sorted(maps.Keys(names)) { // such a machine may have left on purpose
-		addDown(registry.Machine{ID: id, Facts: map[string]string{"hostname": names[id].Name}}, false)
+		addDown(record.Machine{ID: id, Facts: map[string]string{"hostname": names[id].Name}}, false)
 	}
 	for _, m := range s.Overview.Machines {
 		s.Findings = append(s.Findings, m.Conditions.Findings(m.Name())...)
@@ -111,7 +112,7 @@ func (s *Status) addMachines() {
 	s.Machines = slices.Clone(s.Machines)
 	for _, m := range s.Overview.Machines {
 		if !s.has(m.ID) {
-			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: registry.FormatMachineState(m.State)})
+			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: record.FormatMachineState(m.State)})
 		}
 	}
 	for _, u := range s.Overview.Units {

@@ -12,8 +12,9 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
@@ -44,15 +45,15 @@ const (
 // urgency sorts problems first.
 func (t tone) urgency() int { return slices.Index([]tone{bad, unsure, busy, good, idle}, t) }
 
-func verdictTone(v registry.Verdict) tone {
+func verdictTone(v record.Verdict) tone {
 	switch {
-	case v.Kind == registry.Working:
+	case v.Kind == record.Working:
 		return good
 	case v.OK:
 		return idle
-	case v.Kind == registry.Starting:
+	case v.Kind == record.Starting:
 		return busy
-	case v.Kind == registry.Unknown:
+	case v.Kind == record.Unknown:
 		return unsure
 	}
 	return bad
@@ -105,13 +106,13 @@ type card struct {
 // placedUnit is a unit on one machine.
 type placedUnit struct {
 	Name, Machine string
-	Verdict       registry.Verdict
+	Verdict       record.Verdict
 	Tone          tone
 	Plots         []plot // nil if the unit has not run in the last hour, and need not run now
 }
 
 type unitRow struct {
-	registry.UnitSummary
+	status.UnitSummary
 	Tone    tone
 	Actual  []string // such as "active (running) on a, b"
 	Heading string   // is set in the first row of an application
@@ -131,7 +132,7 @@ type timeline struct {
 }
 
 type event struct {
-	registry.Event
+	record.Event
 	Day, Clock string // Day is "" if the event above has the same one
 }
 
@@ -150,7 +151,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 		switch {
 		case !n.Problem:
 			warnings = append(warnings, f)
-		case f.Unit != "" && s.unit(f.Unit).Verdict.Kind == registry.Unknown:
+		case f.Unit != "" && s.unit(f.Unit).Verdict.Kind == record.Unknown:
 			unreachable = append(unreachable, f) // the units of one lost machine must not hide other problems
 		default:
 			problems = append(problems, f)
@@ -180,7 +181,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	return v
 }
 
-func (s *snapshot) unitRow(u registry.UnitSummary) unitRow {
+func (s *snapshot) unitRow(u status.UnitSummary) unitRow {
 	return unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)}
 }
 
@@ -207,8 +208,8 @@ func (s *snapshot) MachineName(id string) string {
 	return s.Overview.MachineName(id)
 }
 
-func (s *snapshot) unit(name string) *registry.UnitSummary {
-	i, found := slices.BinarySearchFunc(s.Overview.Units, name, func(u registry.UnitSummary, name string) int { return strings.Compare(u.Name, name) })
+func (s *snapshot) unit(name string) *status.UnitSummary {
+	i, found := slices.BinarySearchFunc(s.Overview.Units, name, func(u status.UnitSummary, name string) int { return strings.Compare(u.Name, name) })
 	if !found {
 		return nil
 	}
@@ -231,7 +232,7 @@ func (s *snapshot) cards() (all []card) {
 		if s.StoreErr != nil { // the machine still knows which units it has measured
 			reserved[m.ID] = noAmounts
 			for name := range s.usage[m.ID].Units {
-				units[m.ID] = append(units[m.ID], s.placedUnit(name, registry.Verdict{Kind: registry.Unknown, Machine: m.ID}))
+				units[m.ID] = append(units[m.ID], s.placedUnit(name, record.Verdict{Kind: record.Unknown, Machine: m.ID}))
 			}
 		}
 		all = append(all, s.card(m, units[m.ID], reserved[m.ID]))
@@ -247,7 +248,7 @@ func (s *snapshot) card(m Machine, units []placedUnit, reserved usage.Amounts) c
 	switch {
 	case m.Down:
 		c.StateTone = bad
-	case m.State == "up" || m.State == registry.FormatMachineState(schedule.Open):
+	case m.State == "up" || m.State == record.FormatMachineState(schedule.Open):
 		c.StateTone = good
 	}
 	sortByUrgency(units, func(u placedUnit) (tone, string) { return u.Tone, u.Name })
@@ -263,9 +264,9 @@ func (s *snapshot) card(m Machine, units []placedUnit, reserved usage.Amounts) c
 	}
 
 	used, total := noAmounts, noAmounts
-	if i := slices.IndexFunc(s.Overview.Machines, func(r registry.Machine) bool { return r.ID == m.ID }); i >= 0 {
+	if i := slices.IndexFunc(s.Overview.Machines, func(r record.Machine) bool { return r.ID == m.ID }); i >= 0 {
 		r := s.Overview.Machines[i]
-		if c.Metadata, c.Scheduling = r.Metadata, registry.FormatMachineState(r.State); r.Capacity != nil {
+		if c.Metadata, c.Scheduling = r.Metadata, record.FormatMachineState(r.State); r.Capacity != nil {
 			total = usage.Amounts{CPU: r.Capacity.CPU, Memory: r.Capacity.Memory, Disk: r.Capacity.Disk}
 		}
 	}
@@ -287,7 +288,7 @@ func (s *snapshot) card(m Machine, units []placedUnit, reserved usage.Amounts) c
 	return c
 }
 
-func (s *snapshot) placedUnit(name string, v registry.Verdict) placedUnit {
+func (s *snapshot) placedUnit(name string, v record.Verdict) placedUnit {
 	u, h := placedUnit{Name: name, Machine: s.MachineName(v.Machine), Verdict: v, Tone: verdictTone(v)}, s.usage[v.Machine]
 	if series, ok := h.Units[name]; ok || u.Tone != idle {
 		u.Plots = []plot{
@@ -299,7 +300,7 @@ func (s *snapshot) placedUnit(name string, v registry.Verdict) placedUnit {
 }
 
 // actual groups the machines of a unit by its state there.
-func (s *snapshot) actual(u registry.UnitSummary) (all []string) {
+func (s *snapshot) actual(u status.UnitSummary) (all []string) {
 	on := map[string][]string{}
 	for _, state := range u.States {
 		text := stateText(u, state)
@@ -316,8 +317,8 @@ func (s *snapshot) actual(u registry.UnitSummary) (all []string) {
 }
 
 // stateText does not repeat the last state that a lost machine has published.
-func stateText(u registry.UnitSummary, s registry.UnitState) string {
-	if slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Machine == s.Machine && v.Kind == registry.Unknown }) {
+func stateText(u status.UnitSummary, s record.UnitState) string {
+	if slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == s.Machine && v.Kind == record.Unknown }) {
 		return unknown
 	}
 	return s.State.Active + " (" + s.State.Sub + ")"
@@ -343,7 +344,7 @@ func (s *snapshot) timeline(selects func(unit string) bool, loggedIn bool) timel
 	return timeline{Events: fold(all, shownEvents), Err: s.eventsErr, Zone: time.Now().Format("MST")}
 }
 
-func (s *snapshot) volumeRows(volumes []registry.Volume) (all []volumeRow) {
+func (s *snapshot) volumeRows(volumes []record.Volume) (all []volumeRow) {
 	for _, v := range volumes {
 		row := volumeRow{Name: v.Name, Machine: s.MachineName(v.Machine)}
 		row.IsDown = !slices.ContainsFunc(s.Machines, func(m Machine) bool { return m.ID == v.Machine && !m.Down })
@@ -395,7 +396,7 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	full := api.Explanation{Explanation: e}
 	full.AddLayout(s.Overview.Layout, u.Unit)
-	volumes := slices.DeleteFunc(slices.Clone(s.volumes), func(v registry.Volume) bool { return v.Forgotten || !v.UsedBy(name) })
+	volumes := slices.DeleteFunc(slices.Clone(s.volumes), func(v record.Volume) bool { return v.Forgotten || !v.UsedBy(name) })
 	v = unitView{
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
 		Explanation: full.String(), Timeline: s.timeline(func(other string) bool { return other == name }, loggedIn), Volumes: s.volumeRows(volumes),

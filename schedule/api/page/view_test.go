@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -30,8 +31,8 @@ func oneMachine(t *testing.T) page.Config {
 	t.Cleanup(func() { store.Close() })
 	reg := registry.New(store, registry.Config{})
 	file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/web\n[X-Fleet]\nMemory=512M\nCPU=250m\n"))
-	_, err := reg.Join(t.Context(), registry.Machine{ID: "m1", Facts: map[string]string{"hostname": "attic"}}, "1", time.Hour)
-	err = errors.Join(err, reg.CreateUnit(t.Context(), "web.service", file, registry.Launched), reg.Schedule(t.Context(), "web.service", "m1"))
+	_, err := reg.Join(t.Context(), record.Machine{ID: "m1", Facts: map[string]string{"hostname": "attic"}}, "1", time.Hour)
+	err = errors.Join(err, reg.CreateUnit(t.Context(), "web.service", file, record.Launched), reg.Schedule(t.Context(), "web.service", "m1"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,13 +57,13 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
 		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
-		for _, code := range []registry.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
-			s.Findings = append(s.Findings, registry.Notice{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
+		for _, code := range []record.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
+			s.Findings = append(s.Findings, record.Notice{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
 		}
 		return s
 	}
-	for _, kind := range []registry.EventKind{registry.EventMove, registry.EventReboot, registry.EventAlert} {
-		if err := cfg.Registry.RecordEvent(t.Context(), registry.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
+	for _, kind := range []record.EventKind{record.EventMove, record.EventReboot, record.EventAlert} {
+		if err := cfg.Registry.RecordEvent(t.Context(), record.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -75,8 +76,8 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 func TestAReaderSeesNoValueOfAFileThatCannotBeLoaded(t *testing.T) {
 	cfg := oneMachine(t)
 	u, err := cfg.Registry.Unit(t.Context(), "web.service")
-	state := registry.UnitState{Unit: u.Name, Machine: "m1", State: unit.State{Hash: u.Hash, Load: "error", Error: "invalid port hunter2"}}
-	failure := registry.Event{Kind: registry.EventFailure, Unit: u.Name, Text: "web.service cannot be loaded on attic: invalid port hunter2"}
+	state := record.UnitState{Unit: u.Name, Machine: "m1", State: unit.State{Hash: u.Hash, Load: "error", Error: "invalid port hunter2"}}
+	failure := record.Event{Kind: record.EventFailure, Unit: u.Name, Text: "web.service cannot be loaded on attic: invalid port hunter2"}
 	if err := errors.Join(err, cfg.Registry.PublishState(t.Context(), state, time.Hour), cfg.Registry.RecordEvent(t.Context(), failure)); err != nil {
 		t.Fatal(err)
 	}
@@ -181,8 +182,8 @@ func TestWithoutTheStoreThePageKeepsItsCardsAndClaimsNothing(t *testing.T) {
 	store.Close()
 	cfg := oneMachine(t)
 	cfg.Registry = registry.New(store, registry.Config{})
-	cfg.Expected = func() []registry.Machine {
-		return []registry.Machine{{ID: "m1", Facts: map[string]string{"hostname": "attic"}}}
+	cfg.Expected = func() []record.Machine {
+		return []record.Machine{{ID: "m1", Facts: map[string]string{"hostname": "attic"}}}
 	}
 	got := wantPage(t, page.New(cfg), http.StatusServiceUnavailable, "The store is unavailable", "<h3>attic</h3>", "reserved: unknown", "Its units are unknown")
 	if claim := regexp.MustCompile("Everything runs|No units|No events|No volumes|0 of").FindString(got); claim != "" {
@@ -192,7 +193,7 @@ func TestWithoutTheStoreThePageKeepsItsCardsAndClaimsNothing(t *testing.T) {
 
 func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 	cfg := oneMachine(t)
-	if err := cfg.Registry.RecordEvent(t.Context(), registry.Event{Kind: registry.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
+	if err := cfg.Registry.RecordEvent(t.Context(), record.Event{Kind: record.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
 		t.Fatal(err)
 	}
 	if got := wantPage(t, page.New(cfg), http.StatusOK, "the rollout has failed: log in"); strings.Contains(got, "confidential") {
@@ -203,14 +204,14 @@ func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 	cfg, ctx := oneMachine(t), t.Context()
 	file, _ := unit.Parse([]byte("[Container]\nImage=db\nVolume=rows:/rows\n"))
-	errUnit := cfg.Registry.CreateUnit(ctx, "db.container", file, registry.Launched)
+	errUnit := cfg.Registry.CreateUnit(ctx, "db.container", file, record.Launched)
 	layout, err := cfg.Registry.Layout(ctx)
 	err = errors.Join(errUnit, err, cfg.Registry.RecordVolumes(ctx, layout, "db.container", "m1"))
-	err = errors.Join(err, cfg.Registry.UpdateVolumeGroup(ctx, "g", func(g *registry.VolumeGroup) error {
+	err = errors.Join(err, cfg.Registry.UpdateVolumeGroup(ctx, "g", func(g *record.VolumeGroup) error {
 		g.ID, g.Machine, g.Volumes, g.Backup.Time = "g", "m1", []unit.Volume{{Name: "rows"}}, time.Now().Add(-2*time.Hour)
-		g.Holders = []registry.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Now().Add(-time.Hour), Behind: true}}
+		g.Holders = []record.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Now().Add(-time.Hour), Behind: true}}
 		g.Epoch = "e"
-		g.Kept = []registry.KeptData{{Name: "k", Machine: "m1", Time: time.Now().Add(-time.Minute), Update: &registry.Update{}}}
+		g.Kept = []record.KeptData{{Name: "k", Machine: "m1", Time: time.Now().Add(-time.Minute), Update: &record.Update{}}}
 		return nil
 	}))
 	if err != nil {

@@ -38,7 +38,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Source returns the counters of an engine. An engine.Engine is a Source.
@@ -136,7 +136,7 @@ func (m metrics) engine(s engine.Stats) {
 func (m metrics) cluster(c engine.ClusterStats) {
 	const machines, units = "schedule_engine_machines", "schedule_engine_units"
 	for _, state := range []schedule.MachineState{schedule.Open, schedule.Cordoned, schedule.Draining} {
-		m.gauge(machines, "Machines by state.", float64(c.Machines[state]), "state", registry.FormatMachineState(state))
+		m.gauge(machines, "Machines by state.", float64(c.Machines[state]), "state", record.FormatMachineState(state))
 	}
 	m.gauge(machines, "Machines by state.", float64(c.Missing), "state", "missing")
 	unplaced := 0

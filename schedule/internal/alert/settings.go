@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -35,7 +36,7 @@ func Read(ctx context.Context, reg *registry.Registry) (*Stored, error) {
 		return nil, err
 	}
 	text, err := reg.Secret(ctx, settingsSecret)
-	if _, isDamaged := errors.AsType[*registry.InvalidError](err); err != nil && !isDamaged {
+	if _, isDamaged := errors.AsType[*record.InvalidError](err); err != nil && !isDamaged {
 		return nil, err
 	}
 	var s Stored

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -56,7 +57,7 @@ type Config struct {
 	Store  kv.Store
 	File   string
 	Look   func(context.Context) (View, error)
-	Record func(registry.Event)
+	Record func(record.Event)
 	Logger *slog.Logger
 }
 
@@ -95,7 +96,7 @@ type Watcher struct {
 	sendErrs map[string]error // of this check, by receiver; guarded by mu
 
 	report     atomic.Pointer[Report]
-	lastReboot atomic.Pointer[registry.Event] // the last event of a reboot or a boot
+	lastReboot atomic.Pointer[record.Event] // the last event of a reboot or a boot
 }
 
 // NewWatcher returns a Watcher. It does no I/O.
@@ -157,7 +158,7 @@ func (w *Watcher) Run(ctx context.Context) {
 
 func (w *Watcher) followEvents(ctx context.Context) {
 	for e := range w.cfg.Registry.FollowEvents(ctx, time.Now().Add(-rebootPatience)) {
-		if e.Kind == registry.EventReboot || e.Kind == registry.EventBoot {
+		if e.Kind == record.EventReboot || e.Kind == record.EventBoot {
 			w.lastReboot.Store(&e)
 		}
 		w.Notify()
@@ -202,7 +203,7 @@ func (w *Watcher) check(ctx context.Context, s Settings) (next time.Time) {
 	}
 	if v.NoQuorum {
 		e := w.lastReboot.Load()
-		isRebooting := e != nil && e.Kind == registry.EventReboot && !e.Problem && time.Since(e.Time).Abs() < rebootPatience
+		isRebooting := e != nil && e.Kind == record.EventReboot && !e.Problem && time.Since(e.Time).Abs() < rebootPatience
 		update(&w.quorum, Check{Problems: v.Problems, IsHidden: func(code.ID) bool { return true }}, isRebooting)
 	} else {
 		update(&w.quorum, Check{}, false)
@@ -230,8 +231,8 @@ func (w *Watcher) check(ctx context.Context, s Settings) (next time.Time) {
 
 // isSender reports whether a machine sends the alerts. That is the first one with a receiver of its own, because
 // a command may work only there. If there is none, it is the first machine that knows the receiver.
-func isSender(machines []registry.Machine, id string, isShared bool) bool {
-	if i := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.Capabilities[Capability] }); i >= 0 {
+func isSender(machines []record.Machine, id string, isShared bool) bool {
+	if i := slices.IndexFunc(machines, func(m record.Machine) bool { return m.Capabilities[Capability] }); i >= 0 {
 		return machines[i].ID == id
 	}
 	if isShared && len(machines) > 0 {
@@ -242,8 +243,8 @@ func isSender(machines []registry.Machine, id string, isShared bool) bool {
 
 // earliestTurn returns the time from which this machine may send. Its registration ends the turn of another
 // machine, which may be in the middle of a call.
-func (w *Watcher) earliestTurn(machines []registry.Machine) time.Time {
-	if !slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == w.cfg.MachineID }) {
+func (w *Watcher) earliestTurn(machines []record.Machine) time.Time {
+	if !slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == w.cfg.MachineID }) {
 		w.registered = time.Time{}
 	} else if w.registered.IsZero() {
 		w.registered = time.Now()
@@ -265,7 +266,7 @@ func (w *Watcher) send(ctx context.Context, m Message) error {
 	if len(w.receivers) > 1 && w.receivers[m.To].Command != "" {
 		text += " to the command"
 	}
-	w.cfg.Record(registry.Event{Kind: registry.EventAlert, Text: text + ": " + strings.ReplaceAll(m.Text, "\n", "; ")})
+	w.cfg.Record(record.Event{Kind: record.EventAlert, Text: text + ": " + strings.ReplaceAll(m.Text, "\n", "; ")})
 	return nil
 }
 

@@ -12,14 +12,16 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // View is what a caller has seen of a cluster.
 type View struct {
-	Overview registry.Overview
-	Volumes  []registry.Volume
+	Overview status.Overview
+	Volumes  []record.Volume
 	Findings []api.Finding
 	// Voters are the voting members of the store. Without them, no application gets SurvivesYes.
 	Voters []Voter
@@ -41,13 +43,13 @@ func (v View) Judge() []api.Application {
 	if v.Overview.Layout == nil {
 		return nil
 	}
-	members := map[string][]registry.UnitSummary{}
+	members := map[string][]status.UnitSummary{}
 	owners := map[string]string{}
 	for _, u := range v.Overview.Units {
 		members[u.Application] = append(members[u.Application], u)
 		owners[u.Name] = u.Application
 	}
-	volumes := map[string][]registry.Volume{}
+	volumes := map[string][]record.Volume{}
 	for _, volume := range v.Volumes {
 		for _, name := range applicationsOf(volume, owners) {
 			volumes[name] = append(volumes[name], volume)
@@ -92,7 +94,7 @@ func (j *judge) isQuietProxy(a api.Application) bool {
 }
 
 // applicationsOf returns the applications that write a volume, or else the one that has written it.
-func applicationsOf(v registry.Volume, owners map[string]string) (names []string) {
+func applicationsOf(v record.Volume, owners map[string]string) (names []string) {
 	if v.Forgotten {
 		return nil
 	}
@@ -110,8 +112,8 @@ func applicationsOf(v registry.Volume, owners map[string]string) (names []string
 // judge has what the rows of all applications share.
 type judge struct {
 	View
-	layout *registry.Layout
-	proxy  registry.UnitSummary // serves the sites with a Host; zero if there is none
+	layout *layout.Layout
+	proxy  status.UnitSummary // serves the sites with a Host; zero if there is none
 	// working has the IDs of the machines in reach on which a unit, or an instance of a template, works.
 	working map[string][]string
 	losses  map[string]*loss // by machine ID; filled on demand
@@ -124,7 +126,7 @@ func newJudge(v View) *judge {
 			j.proxy = u
 		}
 		for _, verdict := range u.Verdicts {
-			if verdict.Kind == registry.Working && !slices.Contains(v.Silent, verdict.Machine) {
+			if verdict.Kind == record.Working && !slices.Contains(v.Silent, verdict.Machine) {
 				j.working[familyOf(u)] = distinct.Append(j.working[familyOf(u)], verdict.Machine)
 			}
 		}
@@ -133,7 +135,7 @@ func newJudge(v View) *judge {
 }
 
 // familyOf returns the name that the instances of a template share, or the replicas of a Compose service.
-func familyOf(u registry.UnitSummary) string {
+func familyOf(u status.UnitSummary) string {
 	name := unit.Name(u.Name)
 	if u.Profile.Compose.IsSet() { // the first replica has no "@"
 		return name.Prefix() + name.Suffix()
@@ -141,14 +143,14 @@ func familyOf(u registry.UnitSummary) string {
 	return cmp.Or(name.Template(), u.Name)
 }
 
-func isStopped(u registry.UnitSummary) bool {
-	return u.Verdict.OK && u.Verdict.Kind == registry.Stopped
+func isStopped(u status.UnitSummary) bool {
+	return u.Verdict.OK && u.Verdict.Kind == record.Stopped
 }
 
 func hasHost(f unit.Frontend) bool { return f.Host != "" }
 
 // urlsOf returns the names for HTTPS first. Without any frontend, it returns the published ports.
-func (j *judge) urlsOf(units []registry.UnitSummary) []string {
+func (j *judge) urlsOf(units []status.UnitSummary) []string {
 	var names, ports, published []string
 	for _, u := range units {
 		if u.Name == j.proxy.Name { // its ports are no site
@@ -195,10 +197,10 @@ func urlOf(addr netip.Addr, port uint16) string {
 }
 
 // machine returns a registered machine, or the zero value.
-func (j *judge) machine(id string) registry.Machine {
-	i, found := slices.BinarySearchFunc(j.Overview.Machines, id, func(m registry.Machine, id string) int { return strings.Compare(m.ID, id) })
+func (j *judge) machine(id string) record.Machine {
+	i, found := slices.BinarySearchFunc(j.Overview.Machines, id, func(m record.Machine, id string) int { return strings.Compare(m.ID, id) })
 	if !found {
-		return registry.Machine{}
+		return record.Machine{}
 	}
 	return j.Overview.Machines[i]
 }
@@ -228,7 +230,7 @@ func hampersProxy(f api.Finding) bool {
 }
 
 func isAboutCertificate(f api.Finding) bool {
-	return slices.Contains([]registry.FindingCode{code.CertificateEnds, code.CertificateInvalid, code.CertificateMissing, code.CertificateRefused}, f.Code)
+	return slices.Contains([]record.FindingCode{code.CertificateEnds, code.CertificateInvalid, code.CertificateMissing, code.CertificateRefused}, f.Code)
 }
 
 func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
@@ -261,9 +263,9 @@ func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
 	return all
 }
 
-func (j *judge) healthOf(a api.Application, units []registry.UnitSummary) api.Health {
+func (j *judge) healthOf(a api.Application, units []status.UnitSummary) api.Health {
 	h := api.Health{State: api.HealthStopped}
-	if !slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return !isStopped(u) }) {
+	if !slices.ContainsFunc(units, func(u status.UnitSummary) bool { return !isStopped(u) }) {
 		return h
 	}
 	for _, u := range units {
@@ -287,7 +289,7 @@ func (j *judge) healthOf(a api.Application, units []registry.UnitSummary) api.He
 			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
 		case isSite:
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
-		case slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
+		case slices.ContainsFunc(units, func(u status.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
 		}
 	}
@@ -302,7 +304,7 @@ func worsen(h *api.Health, other api.Health) {
 	}
 }
 
-func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health {
+func (j *judge) healthOfUnit(u status.UnitSummary, isChanging bool) api.Health {
 	h := api.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
 	hasSubstitute := j.working[familyOf(u)] != nil
 	switch {
@@ -312,11 +314,11 @@ func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health
 		return api.Health{State: api.HealthUpdating, Subject: u.Name}
 	case u.Verdict.OK:
 		return api.Health{State: api.HealthYes}
-	case u.Verdict.Kind == registry.Starting:
+	case u.Verdict.Kind == record.Starting:
 		h.State = api.HealthStarting
 	case hasSubstitute || u.Profile.Job:
 		h.State = api.HealthPartly
-	case u.Verdict.Kind == registry.Unknown:
+	case u.Verdict.Kind == record.Unknown:
 		h.State = api.HealthUnknown
 	default:
 		h.State = api.HealthNo
@@ -325,9 +327,9 @@ func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health
 }
 
 // isNeeded reports whether a unit has a site, or a Compose service that is not stopped depends on it.
-func (j *judge) isNeeded(u registry.UnitSummary) bool {
+func (j *judge) isNeeded(u status.UnitSummary) bool {
 	isDependency := func(d unit.Dependency) bool { return d.Unit == u.Name }
-	return u.Options.Routes != nil || slices.ContainsFunc(j.Overview.Units, func(other registry.UnitSummary) bool {
+	return u.Options.Routes != nil || slices.ContainsFunc(j.Overview.Units, func(other status.UnitSummary) bool {
 		return !isStopped(other) && slices.ContainsFunc(other.Profile.Compose.DependsOn, isDependency)
 	})
 }
@@ -335,7 +337,7 @@ func (j *judge) isNeeded(u registry.UnitSummary) bool {
 func (j *judge) backupOf(a api.Application) api.BackupAge {
 	b := api.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository().IsOn()}
 	for _, v := range a.Volumes {
-		isBinding := slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return !u.Free })
+		isBinding := slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return !u.Free })
 		if !isBinding { // a global unit or Pin=no does without it
 			continue
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -29,7 +30,7 @@ func newEstate(t testing.TB, machines int) *estate {
 	e := &estate{TB: t, reg: registry.New(store, registry.Config{})}
 	for i := range machines {
 		name := fmt.Sprint("m", i+1)
-		_, err := e.reg.Join(t.Context(), registry.Machine{
+		_, err := e.reg.Join(t.Context(), record.Machine{
 			ID:       name,
 			PublicIP: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}),
 			Facts:    map[string]string{"hostname": name, "podman": "5.4.2", "btrfs": "yes", "restic": "yes", "services": "yes"},
@@ -57,7 +58,7 @@ func (e *estate) run(application, name, text string, machines ...string) {
 		prefix = "[Service]\nExecStart=/bin/app\n"
 	}
 	file, err := unit.Parse([]byte(prefix + text))
-	e.check(err, e.reg.CreateUnit(ctx, name, file, registry.Launched), e.reg.Schedule(ctx, name, machines[0]), e.reg.SetApplication(ctx, name, application))
+	e.check(err, e.reg.CreateUnit(ctx, name, file, record.Launched), e.reg.Schedule(ctx, name, machines[0]), e.reg.SetApplication(ctx, name, application))
 	if strings.Contains(text, "Volume=") {
 		layout, err := e.reg.Layout(ctx)
 		e.check(err, e.reg.RecordVolumes(ctx, layout, name, machines[0]))
@@ -70,23 +71,23 @@ func (e *estate) run(application, name, text string, machines ...string) {
 
 func (e *estate) supply(name, machine, lacks string) {
 	u, err := e.reg.Unit(e.Context(), name)
-	e.check(err, e.reg.SetSupply(e.Context(), name, machine, registry.Supply{Hash: u.Hash.String(), Lacks: lacks}))
+	e.check(err, e.reg.SetSupply(e.Context(), name, machine, record.Supply{Hash: u.Hash.String(), Lacks: lacks}))
 }
 
 func (e *estate) publish(name, active string) {
 	u, err := e.reg.Unit(e.Context(), name)
 	state := unit.State{Name: name, Hash: u.Hash, Load: "loaded", Active: active}
-	e.check(err, e.reg.PublishState(e.Context(), registry.UnitState{Unit: name, Machine: u.Machine, State: state, Health: "healthy", Run: registry.Run{Known: true, Started: true}}, time.Hour))
+	e.check(err, e.reg.PublishState(e.Context(), record.UnitState{Unit: name, Machine: u.Machine, State: state, Health: "healthy", Run: record.Run{Known: true, Started: true}}, time.Hour))
 }
 
 // database runs on m1, with a current copy on m2 and an automatic fail-over, unless change says otherwise.
-func (e *estate) database(change func(*registry.VolumeGroup)) {
+func (e *estate) database(change func(*record.VolumeGroup)) {
 	e.run("shop", "db.container", "Volume=rows:/rows\n[X-Fleet]\nCopies=2\nMemory=3G", "m1", "m2", "m3")
-	e.check(e.reg.UpdateVolumeGroup(e.Context(), "g", func(g *registry.VolumeGroup) error {
-		*g = registry.VolumeGroup{
+	e.check(e.reg.UpdateVolumeGroup(e.Context(), "g", func(g *record.VolumeGroup) error {
+		*g = record.VolumeGroup{
 			ID: "g", Machine: "m1", Epoch: "e", Volumes: []unit.Volume{{Name: "rows"}},
-			GroupRules: registry.GroupRules{Units: []string{"db.container"}, Copies: 2, Failover: time.Minute},
-			Holders:    []registry.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Unix(0, 0)}},
+			GroupRules: record.GroupRules{Units: []string{"db.container"}, Copies: 2, Failover: time.Minute},
+			Holders:    []record.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Unix(0, 0)}},
 		}
 		if change != nil {
 			change(g)
@@ -96,7 +97,7 @@ func (e *estate) database(change func(*registry.VolumeGroup)) {
 }
 
 func (e *estate) turnBackupsOn() {
-	e.check(e.reg.UpdateRepository(e.Context(), func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} }))
+	e.check(e.reg.UpdateRepository(e.Context(), func(r *record.Repository) { *r = record.Repository{Address: "/backup", KeyFetched: true} }))
 }
 
 func (e *estate) rows() []api.Application {
@@ -157,16 +158,16 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.run("shop", "web.container", "[Unit]\nRequires=db.service", "m1", "m2")
 		}, "yes, loses last writes", lastWrites},
 		{"no Failover=", 3, func(e *estate) {
-			e.database(func(g *registry.VolumeGroup) { g.Failover = 0 })
+			e.database(func(g *record.VolumeGroup) { g.Failover = 0 })
 		}, "by command, loses last writes", `needs "fleetctl volume failover rows m2"`},
 		{"a copy that is behind", 3, func(e *estate) {
-			e.database(func(g *registry.VolumeGroup) { g.Holders[0].Behind = true })
+			e.database(func(g *record.VolumeGroup) { g.Holders[0].Behind = true })
 		}, "by command, from an old copy", "lacks the writes after 1970-01-01"},
 		{"no new snapshots", 3, func(e *estate) {
-			e.database(func(g *registry.VolumeGroup) { g.Stuck = "full" })
+			e.database(func(g *record.VolumeGroup) { g.Stuck = "full" })
 		}, "by command, from an old copy", "lacks the writes after"},
 		{"a damaged copy", 3, func(e *estate) {
-			e.database(func(g *registry.VolumeGroup) { g.Holders[0].Filling, g.Holders[0].Damaged = true, true })
+			e.database(func(g *record.VolumeGroup) { g.Holders[0].Filling, g.Holders[0].Damaged = true, true })
 		}, "no", "the copy on m2 is not ready"},
 		{"no room beside the copy", 3, func(e *estate) {
 			e.database(nil)
@@ -182,19 +183,19 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 		}, "unknown, loses last writes", "waits for its automatic fail-over"},
 		{"a backup and a new copy", 3, func(e *estate) {
 			e.turnBackupsOn()
-			e.database(func(g *registry.VolumeGroup) {
-				g.Holders = []registry.Holder{{Machine: "m3", Filling: true}}
+			e.database(func(g *record.VolumeGroup) {
+				g.Holders = []record.Holder{{Machine: "m3", Filling: true}}
 				g.Backup.Time = time.Unix(60, 0)
 			})
 		}, "from backup", "a new copy is on its way to m3"},
 		{"a backup and a drained holder", 3, func(e *estate) {
 			e.turnBackupsOn()
-			e.database(func(g *registry.VolumeGroup) { g.Backup.Time = time.Unix(60, 0) })
+			e.database(func(g *record.VolumeGroup) { g.Backup.Time = time.Unix(60, 0) })
 			e.check(e.reg.SetMachineState(e.Context(), "m2", schedule.Draining))
 		}, "from backup", "fleetctl uncordon m2"},
 		{"only a backup", 3, func(e *estate) {
 			e.turnBackupsOn()
-			e.database(func(g *registry.VolumeGroup) { g.Holders, g.Backup.Time = nil, time.Unix(60, 0) })
+			e.database(func(g *record.VolumeGroup) { g.Holders, g.Backup.Time = nil, time.Unix(60, 0) })
 		}, "from backup", "fleetctl volume restore rows --at 1970-01-01T00:01:00Z"},
 		{"a name without proxies", 3, func(e *estate) {
 			e.run("shop", "web.container", "PublishPort=8080:80\n[X-Fleet]\nHost=shop.example.com", "m1", "m2")
@@ -257,10 +258,10 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 	e.publish("web@m2.container", "failed")
 	want("shop: no (web@m1.container: failing)")
 	for _, name := range []string{"web@m1.container", "web@m2.container"} {
-		e.check(e.reg.SetDesiredState(t.Context(), name, registry.Inactive))
+		e.check(e.reg.SetDesiredState(t.Context(), name, record.Inactive))
 	}
 	want("shop: partly (web@m1.container: stopped)")
-	e.check(e.reg.SetDesiredState(t.Context(), "db.container", registry.Inactive))
+	e.check(e.reg.SetDesiredState(t.Context(), "db.container", record.Inactive))
 	want("shop: stopped ()")
 }
 
@@ -282,7 +283,7 @@ func TestAStoppedDependencyMakesAnApplicationWorkPartly(t *testing.T) {
 	e := newEstate(t, 3)
 	e.run("shop", "db.container", "", "m1")
 	e.run("shop", "web.container", "", "m1")
-	e.check(e.reg.SetDesiredState(t.Context(), "db.container", registry.Inactive))
+	e.check(e.reg.SetDesiredState(t.Context(), "db.container", record.Inactive))
 	if got := e.rows()[0].Health.State; got != api.HealthYes {
 		t.Errorf("without a dependency: got %s, want yes", got)
 	}
@@ -312,21 +313,21 @@ func TestTheBackupOfAnApplicationCoversAllItsVolumes(t *testing.T) {
 			t.Errorf("got %q, want %q", got, text)
 		}
 	}
-	change := func(f func(*registry.Backup)) {
-		e.check(e.reg.UpdateVolumeGroup(t.Context(), "g", func(g *registry.VolumeGroup) error { f(&g.Backup); return nil }))
+	change := func(f func(*record.Backup)) {
+		e.check(e.reg.UpdateVolumeGroup(t.Context(), "g", func(g *record.VolumeGroup) error { f(&g.Backup); return nil }))
 	}
 	e.run("shop", "web.container", "", "m1")
 	want("no data")
 	e.database(nil)
 	want("none")
-	change(func(b *registry.Backup) { b.Time = now.Add(-3 * time.Hour) })
+	change(func(b *record.Backup) { b.Time = now.Add(-3 * time.Hour) })
 	want("3h old, turned off")
 	e.turnBackupsOn()
 	want("3h old, current")
-	change(func(b *registry.Backup) { b.Lacks = now })
+	change(func(b *record.Backup) { b.Lacks = now })
 	want("3h old")
 	e.run("shop", "files.container", "Volume=files:/files", "m2")
-	change(func(b *registry.Backup) { b.Error = "no route" })
+	change(func(b *record.Backup) { b.Error = "no route" })
 	want("3h old, failing, lacks 1 of 2 volumes")
 
 	for _, name := range []string{"web.container", "db.container", "files.container"} {
@@ -357,7 +358,7 @@ func TestTheExplanationOfPooledDataDoesNotAdviseToLeaveItBehind(t *testing.T) {
 	var explanation api.Explanation
 	explanation.AddLayout(layout, u)
 	explanation.IsCompose = true
-	explanation.Ties = []registry.Tie{{Unit: u.Name, Other: "web.container", Key: "Network", Value: "shop.network"}}
+	explanation.Ties = []record.Tie{{Unit: u.Name, Other: "web.container", Key: "Network", Value: "shop.network"}}
 	got := explanation.String()
 	if strings.Contains(got, "Pin=no") || strings.Contains(got, "[X-Fleet]") || !strings.Contains(got, "fleetctl volume move") {
 		t.Errorf("got %q, want a move with the data, and no edit of a generated file", got)

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -18,17 +18,17 @@ func TestAVolumeKeepsItsLastBackupWhenItChangesItsPlace(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", step, got, text)
 		}
 	}
-	change := func(f func(*registry.VolumeGroup)) {
-		e.check(e.reg.UpdateVolumeGroup(t.Context(), "g", func(g *registry.VolumeGroup) error { f(g); return nil }))
+	change := func(f func(*record.VolumeGroup)) {
+		e.check(e.reg.UpdateVolumeGroup(t.Context(), "g", func(g *record.VolumeGroup) error { f(g); return nil }))
 	}
 	join := func(v unit.Volume) {
-		change(func(g *registry.VolumeGroup) {
-			transition.VolumeJoined(g, registry.VolumeGroup{ID: "g", Epoch: "e"}, registry.Machine{ID: "m1"}, v)
+		change(func(g *record.VolumeGroup) {
+			transition.VolumeJoined(g, record.VolumeGroup{ID: "g", Epoch: "e"}, record.Machine{ID: "m1"}, v)
 		})
 	}
 	saveInPlace := func(age time.Duration) {
-		e.check(e.reg.UpdateInPlaceBackup(t.Context(), "rows", "m1", func(b *registry.InPlaceBackup) {
-			transition.SavedInPlace(b, registry.InPlaceBackup{ID: "id", Backup: registry.Backup{Time: now.Add(-age)}})
+		e.check(e.reg.UpdateInPlaceBackup(t.Context(), "rows", "m1", func(b *record.InPlaceBackup) {
+			transition.SavedInPlace(b, record.InPlaceBackup{ID: "id", Backup: record.Backup{Time: now.Add(-age)}})
 		}))
 	}
 
@@ -36,15 +36,15 @@ func TestAVolumeKeepsItsLastBackupWhenItChangesItsPlace(t *testing.T) {
 	saveInPlace(9 * time.Hour)
 	join(rows)
 	want("it has entered the pool", "9h old, turned off")
-	change(func(g *registry.VolumeGroup) { g.Backup.Time = now.Add(-5 * time.Hour) })
+	change(func(g *record.VolumeGroup) { g.Backup.Time = now.Add(-5 * time.Hour) })
 	want("its group has a backup", "5h old, turned off")
-	change(func(g *registry.VolumeGroup) { transition.VolumeLeft(g, rows) })
+	change(func(g *record.VolumeGroup) { transition.VolumeLeft(g, rows) })
 	want("it has left the pool", "5h old, turned off")
 	saveInPlace(4 * time.Hour)
 	want("it has a backup in place", "4h old, turned off")
 
 	join(rows)
-	change(func(g *registry.VolumeGroup) { g.Backup.Time = now.Add(-3 * time.Hour) })
+	change(func(g *record.VolumeGroup) { g.Backup.Time = now.Add(-3 * time.Hour) })
 	e.run("shop", "web.container", "Volume=files:/files", "m1")
 	join(files)
 	want("a new volume has joined its group", "3h old, turned off, lacks 1 of 2 volumes")

@@ -10,7 +10,9 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/groupname"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -97,7 +99,7 @@ const maxPlanned = 100_000
 //
 // An instance without data needs no new place if another instance works elsewhere. The sites need a second
 // proxy, and a second machine for each floating address.
-func (j *judge) survivalOf(a api.Application, units []registry.UnitSummary) api.Survival {
+func (j *judge) survivalOf(a api.Application, units []status.UnitSummary) api.Survival {
 	if a.Health.State == api.HealthStopped {
 		return api.Survival{}
 	}
@@ -117,7 +119,7 @@ func (j *judge) survivalOf(a api.Application, units []registry.UnitSummary) api.
 	return s
 }
 
-func (j *judge) caveatsOf(a api.Application, units []registry.UnitSummary) (all []caveat) {
+func (j *judge) caveatsOf(a api.Application, units []status.UnitSummary) (all []caveat) {
 	if len(j.machinesWithout("")) < 2 {
 		return []caveat{{Kind: caveatOneMachine}}
 	}
@@ -154,14 +156,14 @@ func (j *judge) caveatsOf(a api.Application, units []registry.UnitSummary) (all 
 
 // awaitsFailover reports whether the data of a unit is out of reach, and a copy will take over by itself.
 func (j *judge) awaitsFailover(name string) bool {
-	return slices.ContainsFunc(j.layout.VolumeGroups(), func(g registry.VolumeGroup) bool {
+	return slices.ContainsFunc(j.layout.VolumeGroups(), func(g record.VolumeGroup) bool {
 		return !j.isInReach(g.Machine) && slices.Contains(g.Units, name) && j.lossOf(g.Machine).data[name].Kind == caveatLastWrites
 	})
 }
 
 // machinesWithout returns the machines in reach, except one.
-func (j *judge) machinesWithout(lost string) []registry.Machine {
-	return slices.DeleteFunc(slices.Clone(j.Overview.Machines), func(m registry.Machine) bool {
+func (j *judge) machinesWithout(lost string) []record.Machine {
+	return slices.DeleteFunc(slices.Clone(j.Overview.Machines), func(m record.Machine) bool {
 		return m.ID == lost || slices.Contains(j.Silent, m.ID)
 	})
 }
@@ -184,13 +186,13 @@ func (j *judge) caveatsOfStore(lost string) []caveat {
 	return nil
 }
 
-func (j *judge) caveatsOfUnit(u registry.UnitSummary, lost string) (all []caveat) {
+func (j *judge) caveatsOfUnit(u status.UnitSummary, lost string) (all []caveat) {
 	about := func(kind caveatKind, detail string) caveat {
 		return caveat{Kind: kind, Machine: j.Overview.MachineName(lost), Subject: u.Name, Detail: detail}
 	}
 	hasSubstitute := slices.ContainsFunc(j.working[familyOf(u)], func(id string) bool { return id != lost })
 	if u.Global() { // its data belongs to its machine
-		hasOtherCopy := slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.OK && v.Machine != lost && j.isInReach(v.Machine) })
+		hasOtherCopy := slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.OK && v.Machine != lost && j.isInReach(v.Machine) })
 		if hasOtherCopy {
 			return nil
 		}
@@ -248,7 +250,7 @@ func runsProgram(name string) bool {
 }
 
 // canSupply reports whether a machine has all that a unit needs, or can copy it from a machine that is left.
-func (j *judge) canSupply(u registry.UnitSummary, target registry.Machine, lost string) bool {
+func (j *judge) canSupply(u status.UnitSummary, target record.Machine, lost string) bool {
 	if u.IsSupplied(target.ID) {
 		return true
 	}
@@ -263,10 +265,10 @@ func (j *judge) canSupply(u registry.UnitSummary, target registry.Machine, lost 
 type loss struct {
 	machine string
 	data    map[string]caveat // by the units that must stay beside a pool of the machine
-	volumes []registry.Volume // those of the pool are at their new places
+	volumes []record.Volume   // those of the pool are at their new places
 
 	// plan sets the other fields.
-	after   *registry.Layout
+	after   *layout.Layout
 	targets map[string]string // the new machines by unit
 }
 
@@ -291,7 +293,7 @@ func (j *judge) lossOf(machine string) *loss {
 		}
 	}
 	for i, v := range j.Volumes {
-		if v.Machine != machine || v.Backup.ID == "" || j.layout.Coverage(v) != registry.CoveredInPlace {
+		if v.Machine != machine || v.Backup.ID == "" || j.layout.Coverage(v) != layout.CoveredInPlace {
 			continue
 		}
 		move, fate := j.recoveryOf(j.layout.VolumeGroups().For(v))
@@ -309,14 +311,14 @@ func (j *judge) lossOf(machine string) *loss {
 }
 
 // recoveryOf returns the best way on for a group without its source.
-func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
+func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: groupname.Of(g.Volumes)}
 	isStale := g.Stuck+g.Fault != ""
 	g.Fault = "supposed"
-	move, obstacle := j.layout.PlanGroupMove(g, registry.MoveFailover, "")
+	move, obstacle := j.layout.PlanGroupMove(g, record.MoveFailover, "")
 	points := j.layout.RecoveryPoints(g, nil)
 	if obstacle == nil {
-		i := slices.IndexFunc(points, func(p registry.RecoveryPoint) bool { return p.Kind == registry.PointCopy && p.Machine == move.To })
+		i := slices.IndexFunc(points, func(p record.RecoveryPoint) bool { return p.Kind == record.PointCopy && p.Machine == move.To })
 		c.Target = j.Overview.MachineName(move.To)
 		if points[i].Obstacle == "" {
 			switch {
@@ -341,11 +343,11 @@ func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
 			c.Detail += "; a new copy is on its way to " + j.Overview.MachineName(h.Machine)
 		}
 	}
-	i := slices.IndexFunc(points, func(p registry.RecoveryPoint) bool { return p.Kind == registry.PointBackup && p.Obstacle == "" })
+	i := slices.IndexFunc(points, func(p record.RecoveryPoint) bool { return p.Kind == record.PointBackup && p.Obstacle == "" })
 	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository().Address != ""
 	for _, id := range j.layout.RankTargets(g) {
 		_, unfit := j.layout.CheckHolder(g, id)
-		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[registry.ResticFact] != ""
+		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[record.ResticFact] != ""
 		if isRestorable && canRestore {
 			move.To = id
 			c.Kind = caveatRestore
@@ -364,7 +366,7 @@ func (j *judge) plan(l *loss) {
 	if l.after != nil {
 		return
 	}
-	var units []registry.Unit
+	var units []record.Unit
 	for _, u := range j.Overview.Units {
 		if u.File == nil { // its entry is unreadable
 			continue
@@ -375,7 +377,7 @@ func (j *judge) plan(l *loss) {
 		}
 		units = append(units, u.Unit)
 	}
-	l.after = registry.NewLayout(units, j.machinesWithout(l.machine), l.volumes)
+	l.after = layout.New(units, j.machinesWithout(l.machine), l.volumes)
 	plan, _ := schedule.Compute(l.after.Cluster(), schedule.Options{}) // the registry has only valid entries
 	l.targets = map[string]string{}
 	for _, step := range plan.Steps {

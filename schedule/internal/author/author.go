@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -21,7 +22,7 @@ const recordTimeout = 5 * time.Second
 func Record(ctx context.Context, reg *registry.Registry, name, unit, text string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 	defer cancel()
-	return reg.RecordEvent(ctx, registry.Event{Kind: registry.EventChange, Author: name, Unit: unit, Text: name + " has " + text})
+	return reg.RecordEvent(ctx, record.Event{Kind: record.EventChange, Author: name, Unit: unit, Text: name + " has " + text})
 }
 
 // Self returns the user of this process, such as "ann on m1".
@@ -54,13 +55,13 @@ func ofProcess(pid, uid int) string {
 }
 
 // StateChange returns the text for a new desired state of a unit.
-func StateChange(u registry.Unit, to registry.State) string {
+func StateChange(u record.Unit, to record.State) string {
 	switch {
-	case to == registry.Launched:
+	case to == record.Launched:
 		return "started " + u.Name
-	case to == registry.Inactive:
+	case to == record.Inactive:
 		return "unloaded " + u.Name
-	case u.DesiredState == registry.Launched:
+	case u.DesiredState == record.Launched:
 		return "stopped " + u.Name
 	}
 	return "loaded " + u.Name

@@ -17,7 +17,9 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -36,8 +38,8 @@ type Progress struct {
 
 // Start begins a round, and returns its number.
 func Start(ctx context.Context, reg *registry.Registry) (round int, _ error) {
-	var asked registry.Repository
-	err := reg.UpdateRepository(ctx, func(r *registry.Repository) {
+	var asked record.Repository
+	err := reg.UpdateRepository(ctx, func(r *record.Repository) {
 		if r.IsOn() {
 			r.Round++
 		}
@@ -64,7 +66,7 @@ func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _
 		}
 		result := g.Backup
 		if reason := sourceFault(l, g); reason != "" {
-			result = registry.Backup{Round: round, Error: reason}
+			result = record.Backup{Round: round, Error: reason}
 		}
 		p.add("volume "+g.Volumes[0].Name, result, round)
 	}
@@ -76,7 +78,7 @@ func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _
 }
 
 // addInPlace adds the volumes outside the pool.
-func (p *Progress) addInPlace(ctx context.Context, reg *registry.Registry, l *registry.Layout, round int) error {
+func (p *Progress) addInPlace(ctx context.Context, reg *registry.Registry, l *layout.Layout, round int) error {
 	machines, errMachines := reg.Machines(ctx)
 	clusterLevel, errLevel := reg.Level(ctx)
 	if err := cmp.Or(errMachines, errLevel); err != nil {
@@ -86,20 +88,20 @@ func (p *Progress) addInPlace(ctx context.Context, reg *registry.Registry, l *re
 		coverage := l.Coverage(v)
 		_, binds := v.Place()
 		host := l.MachineName(v.Machine)
-		at := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.ID == v.Machine })
-		result := registry.Backup{Round: round}
+		at := slices.IndexFunc(machines, func(m record.Machine) bool { return m.ID == v.Machine })
+		result := record.Backup{Round: round}
 		switch {
-		case coverage == registry.NotCovered, coverage == registry.CoveredInPool, at < 0 && !binds:
+		case coverage == layout.NotCovered, coverage == layout.CoveredInPool, at < 0 && !binds:
 			continue
 		case at < 0:
 			result.Error = host + " is down"
 		case clusterLevel < level.SafeDefaults:
 			result.Error = fmt.Sprintf("a backup outside the pool needs cluster level %d: upgrade all machines first", level.SafeDefaults)
-		case machines[at].Facts[registry.PoolFact]+machines[at].Facts[registry.PoolLacksFact] == "":
+		case machines[at].Facts[record.PoolFact]+machines[at].Facts[record.PoolLacksFact] == "":
 			result.Error = host + " makes no backups, which need strake with systemd"
-		case coverage == registry.CoverageUndecided:
+		case coverage == layout.CoverageUndecided:
 			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
-			result = registry.Backup{Round: v.Backup.Round, Error: text + "\n  " + advice}
+			result = record.Backup{Round: v.Backup.Round, Error: text + "\n  " + advice}
 		default:
 			result = v.Backup.Backup
 		}
@@ -132,7 +134,7 @@ func Wait(ctx context.Context, read func() (Progress, error), report func(step s
 	}
 }
 
-func (p *Progress) add(subject string, b registry.Backup, round int) {
+func (p *Progress) add(subject string, b record.Backup, round int) {
 	switch reason := cmp.Or(b.Error, b.TestError); {
 	case b.Round < round:
 		p.Waiting = append(p.Waiting, subject)
@@ -151,7 +153,7 @@ func (p *Progress) err() error {
 }
 
 // sourceFault returns why no backup of a group can have its last writes, or "".
-func sourceFault(l *registry.Layout, g registry.VolumeGroup) string {
+func sourceFault(l *layout.Layout, g record.VolumeGroup) string {
 	source, isKnown := l.Names()[g.Machine]
 	return transition.WhyNoSnapshot(g, l.MachineName(g.Machine), isKnown && !source.Down)
 }

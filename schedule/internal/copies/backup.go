@@ -20,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -58,7 +59,7 @@ func ReadSettings(ctx context.Context, reg *registry.Registry) (settings restic.
 }
 
 // repository returns the repository with its record.
-func (k *Keeper) repository(ctx context.Context) (Repository, registry.Repository, error) {
+func (k *Keeper) repository(ctx context.Context) (Repository, record.Repository, error) {
 	record, errRecord := k.Registry.Repository(ctx)
 	settings, err := ReadSettings(ctx, k.Registry)
 	repository := k.Open(settings)
@@ -69,9 +70,9 @@ func (k *Keeper) repository(ctx context.Context) (Repository, registry.Repositor
 }
 
 // saverOf returns the machine that backs up a group. A holder spares the source that work.
-func saverOf(cache *registry.Cache, g registry.VolumeGroup) string {
+func saverOf(cache *registry.Cache, g record.VolumeGroup) string {
 	for _, h := range g.Holders {
-		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[registry.ResticFact] != "" {
+		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[record.ResticFact] != "" {
 			return h.Machine
 		}
 	}
@@ -79,7 +80,7 @@ func saverOf(cache *registry.Cache, g registry.VolumeGroup) string {
 }
 
 // GroupTag tells apart the backups of volumes with one name on several machines.
-func GroupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
+func GroupTag(g record.VolumeGroup) string { return "group:" + g.ID }
 
 // saver is the job that backs up one group in one epoch:
 //
@@ -113,7 +114,7 @@ type attempt struct {
 
 func (k *Keeper) backups() job { return (&saver{Keeper: k}).step }
 
-func (s *saver) step(ctx context.Context, g registry.VolumeGroup) error {
+func (s *saver) step(ctx context.Context, g record.VolumeGroup) error {
 	round := s.cache.Load().Repository().Round
 	hasChanged := !g.Backup.Lacks.IsZero()
 	mayBeStale := !s.hasSaved && g.Backup.Time.After(g.Backup.Tested)
@@ -138,11 +139,11 @@ func (s *saver) step(ctx context.Context, g registry.VolumeGroup) error {
 		return nil
 	}
 	o := s.conclude(&s.last, round, isTest, err)
-	return errors.Join(err, s.update(ctx, g, func(g *registry.VolumeGroup) { transition.Concluded(&g.Backup, o) }))
+	return errors.Join(err, s.update(ctx, g, func(g *record.VolumeGroup) { transition.Concluded(&g.Backup, o) }))
 }
 
 // plan reports whether a backup is due, and whether its test is.
-func (k *Keeper) plan(b registry.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
+func (k *Keeper) plan(b record.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
 	now := k.Registry.Now()
 	isPast := func(t time.Time, d time.Duration) bool { return now.Sub(t) > d-k.Interval/2 || t.Sub(now) > d } // a clock may have jumped
 	switch {
@@ -218,9 +219,9 @@ var (
 // backupRun is one backup of a group.
 type backupRun struct {
 	*saver
-	g          registry.VolumeGroup
+	g          record.VolumeGroup
 	repository Repository
-	record     registry.Repository
+	record     record.Repository
 
 	begin    time.Time
 	clone    string    // the subvolume that restic reads
@@ -228,7 +229,7 @@ type backupRun struct {
 }
 
 // backUp reports whether it has come as far as the test.
-func (s *saver) backUp(ctx context.Context, g registry.VolumeGroup, withTest bool) (isTest bool, err error) {
+func (s *saver) backUp(ctx context.Context, g record.VolumeGroup, withTest bool) (isTest bool, err error) {
 	r := &backupRun{saver: s, g: g}
 	r.repository, r.record, err = s.repository(ctx)
 	if err != nil {
@@ -282,7 +283,7 @@ func (r *backupRun) makeClone(ctx context.Context) error {
 	if _, err := r.take(ctx, g.ID); err != nil {
 		return err
 	}
-	return r.current(ctx, g.ID, func(g registry.VolumeGroup) error { return clone(cmp.Or(g.Latest, liveOf(g))) })
+	return r.current(ctx, g.ID, func(g record.VolumeGroup) error { return clone(cmp.Or(g.Latest, liveOf(g))) })
 }
 
 // markChanges gives a new ctime to the files that have changed since the base, and returns the ID of that backup. It
@@ -334,12 +335,12 @@ func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
 		Unreadable:  nameFiles(saved.Lacks, len(saved.Lacks)),
 		KnowsPoints: knowsPoints,
 	}
-	err = r.update(ctx, r.g, func(g *registry.VolumeGroup) { transition.Saved(g, s) })
+	err = r.update(ctx, r.g, func(g *record.VolumeGroup) { transition.Saved(g, s) })
 	if err != nil || !r.g.Backup.Time.IsZero() {
 		return saved, err
 	}
 	// A restored cluster must know the group, so the store does not wait for its hour.
-	return saved, r.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
+	return saved, r.Registry.UpdateRepository(ctx, func(r *record.Repository) { r.StoreVersion = "" })
 }
 
 // asBadFile gives a cause to the error of a read in a pool. The error of another machine is only a text.
@@ -364,7 +365,7 @@ func (r *backupRun) test(ctx context.Context, saved restic.Snapshot, others *com
 		if err := r.Disk.Grow(ctx, saved.Size()); err != nil {
 			return noRoomError{err}
 		}
-		return download(ctx, r.repository, saved, r.subvolume(name), func(registry.MoveProgress) {})
+		return download(ctx, r.repository, saved, r.subvolume(name), func(record.MoveProgress) {})
 	}
 	compare := func(name string) error {
 		got, err := r.Disk.Sum(ctx, name)
@@ -388,7 +389,7 @@ func (r *backupRun) handOver(ctx context.Context, saved restic.Snapshot, cause e
 		}
 	}
 	reason := r.reasonOf(cause)
-	err := r.update(ctx, r.g, func(g *registry.VolumeGroup) { transition.SavedDamagedCopy(g, r.self, reason, r.snapshot.time) })
+	err := r.update(ctx, r.g, func(g *record.VolumeGroup) { transition.SavedDamagedCopy(g, r.self, reason, r.snapshot.time) })
 	return cmp.Or(err, errHandedOver)
 }
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const (
@@ -27,14 +27,14 @@ const (
 // comparisons returns the job that compares the copy of this machine with the source. With backups, their test does that.
 func (k *Keeper) comparisons() job {
 	next := time.Now().Add(firstComparison)
-	return func(ctx context.Context, g registry.VolumeGroup) error {
+	return func(ctx context.Context, g record.VolumeGroup) error {
 		if time.Now().Before(next) {
 			return nil
 		}
 		var unpin func()
-		err := k.current(ctx, g.ID, func(now registry.VolumeGroup) error {
+		err := k.current(ctx, g.ID, func(now record.VolumeGroup) error {
 			if h := now.Holder(k.self); now.Epoch == g.Epoch && h != nil && h.IsCurrent() {
-				g.Holders, unpin = []registry.Holder{*h}, k.pin(h.Snapshot)
+				g.Holders, unpin = []record.Holder{*h}, k.pin(h.Snapshot)
 			}
 			return nil
 		})
@@ -64,7 +64,7 @@ type comparison struct {
 }
 
 // askForSums lets the other machines begin to read a snapshot. They end with ctx.
-func (k *Keeper) askForSums(ctx context.Context, g registry.VolumeGroup, snapshot string) *comparison {
+func (k *Keeper) askForSums(ctx context.Context, g record.VolumeGroup, snapshot string) *comparison {
 	c := &comparison{Keeper: k, group: g.ID, machines: []string{g.Machine}}
 	for _, h := range g.Holders {
 		if h.IsCurrent() {
@@ -115,9 +115,9 @@ func (c *comparison) finish(ctx context.Context, clone string) (sum string, dama
 }
 
 // markDamaged lets some holders begin again.
-func (k *Keeper) markDamaged(ctx context.Context, g registry.VolumeGroup, holders []string) (err error) {
+func (k *Keeper) markDamaged(ctx context.Context, g record.VolumeGroup, holders []string) (err error) {
 	for _, id := range holders {
-		err = errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { transition.CopyDamaged(g, id) }))
+		err = errors.Join(err, k.update(ctx, g, func(g *record.VolumeGroup) { transition.CopyDamaged(g, id) }))
 	}
 	return err
 }

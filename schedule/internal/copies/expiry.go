@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -19,16 +20,16 @@ import (
 const timekeepers = 3
 
 // endPoints is the job that drops the points of a group.
-func (k *Keeper) endPoints(ctx context.Context, g registry.VolumeGroup) error {
-	hasPoint := slices.ContainsFunc(g.Kept, func(p registry.KeptData) bool { return p.Update != nil && p.Machine == k.self })
+func (k *Keeper) endPoints(ctx context.Context, g record.VolumeGroup) error {
+	hasPoint := slices.ContainsFunc(g.Kept, func(p record.KeptData) bool { return p.Update != nil && p.Machine == k.self })
 	if hasPoint && errors.Is(k.Disk.MakeRoom(ctx, nil), syscall.ENOSPC) {
-		err := k.dropPoints(ctx, g, "the pool of "+k.Machine.Name()+" is full", func(g *registry.VolumeGroup) { transition.PoolFilled(g, k.self) })
+		err := k.dropPoints(ctx, g, "the pool of "+k.Machine.Name()+" is full", func(g *record.VolumeGroup) { transition.PoolFilled(g, k.self) })
 		if err != nil {
 			return err
 		}
 	}
 	machines := k.cache.Load().Machines()
-	isTimekeeper := slices.ContainsFunc(machines[:min(len(machines), timekeepers)], func(m registry.Machine) bool { return m.ID == k.self })
+	isTimekeeper := slices.ContainsFunc(machines[:min(len(machines), timekeepers)], func(m record.Machine) bool { return m.ID == k.self })
 	isInCharge := hasPoint || isTimekeeper
 	if !transition.NeedsTime(g, k.Registry.Now()) || !isInCharge { // each look at the clock also notices its jumps
 		return nil
@@ -40,14 +41,14 @@ func (k *Keeper) endPoints(ctx context.Context, g registry.VolumeGroup) error {
 	if err != nil {
 		return err
 	}
-	return k.dropPoints(ctx, g, "it is seven days old", func(g *registry.VolumeGroup) { transition.PointsAged(g, now) })
+	return k.dropPoints(ctx, g, "it is seven days old", func(g *record.VolumeGroup) { transition.PointsAged(g, now) })
 }
 
 // dropPoints makes a change that may drop points. The events come first, so that no deletion lacks its event.
-func (k *Keeper) dropPoints(ctx context.Context, g registry.VolumeGroup, reason string, change func(*registry.VolumeGroup)) error {
+func (k *Keeper) dropPoints(ctx context.Context, g record.VolumeGroup, reason string, change func(*record.VolumeGroup)) error {
 	after := g
 	change(&after)
-	if slices.EqualFunc(g.Kept, after.Kept, func(a, b registry.KeptData) bool { return a.Update == b.Update }) {
+	if slices.EqualFunc(g.Kept, after.Kept, func(a, b record.KeptData) bool { return a.Update == b.Update }) {
 		return nil
 	}
 	for _, p := range g.Kept {
@@ -61,11 +62,11 @@ func (k *Keeper) dropPoints(ctx context.Context, g registry.VolumeGroup, reason 
 	return k.update(ctx, g, change)
 }
 
-func (k *Keeper) recordEnd(ctx context.Context, p registry.KeptData, reason string) error {
+func (k *Keeper) recordEnd(ctx context.Context, p record.KeptData, reason string) error {
 	const format = "the recovery point %s of volume %s is deleted: %s"
-	return k.Registry.RecordEvent(ctx, registry.Event{
+	return k.Registry.RecordEvent(ctx, record.Event{
 		ID:          "end of " + p.Snapshot,
-		Kind:        registry.EventData,
+		Kind:        record.EventData,
 		Machine:     p.Machine,
 		MachineName: k.cache.Load().MachineName(p.Machine),
 		Text:        fmt.Sprintf(format, p.Name, cmp.Or(p.Volumes...), reason),
@@ -83,7 +84,7 @@ func (k *Keeper) thin(ctx context.Context, repository Repository, history string
 	if deleted == 0 {
 		return err
 	}
-	event := registry.Event{Kind: registry.EventData, Text: fmt.Sprintf("the thinning has deleted %d of the old backups", deleted)}
+	event := record.Event{Kind: record.EventData, Text: fmt.Sprintf("the thinning has deleted %d of the old backups", deleted)}
 	if err := k.Registry.RecordEvent(ctx, event); err != nil {
 		k.Logger.Warn("failed to record an event", "event", event.Text, "err", err)
 	}

@@ -8,11 +8,11 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // EndHistory lets a parent end after all its backups in a list.
-func EndHistory(h *registry.BackupHistory, all []restic.Snapshot) {
+func EndHistory(h *record.BackupHistory, all []restic.Snapshot) {
 	h.IsOpen = false
 	for _, s := range all {
 		if s.History != cmp.Or(h.Name, restic.FirstHistory) {
@@ -26,25 +26,25 @@ func EndHistory(h *registry.BackupHistory, all []restic.Snapshot) {
 }
 
 // endOpenHistories completes a restore from a file, which has not read the repository.
-func (k *Keeper) endOpenHistories(ctx context.Context, repository Repository, record *registry.Repository) error {
-	if !slices.ContainsFunc(ancestorsOf(&record.History), func(h *registry.BackupHistory) bool { return h.IsOpen }) {
+func (k *Keeper) endOpenHistories(ctx context.Context, repository Repository, rec *record.Repository) error {
+	if !slices.ContainsFunc(ancestorsOf(&rec.History), func(h *record.BackupHistory) bool { return h.IsOpen }) {
 		return nil
 	}
 	all, err := repository.Snapshots(ctx)
 	if err != nil {
 		return k.explainUnreadable(err)
 	}
-	return k.Registry.UpdateRepository(ctx, func(r *registry.Repository) {
+	return k.Registry.UpdateRepository(ctx, func(r *record.Repository) {
 		for _, h := range ancestorsOf(&r.History) {
 			if h.IsOpen {
 				EndHistory(h, all)
 			}
 		}
-		*record = *r
+		*rec = *r
 	})
 }
 
-func ancestorsOf(h *registry.BackupHistory) (all []*registry.BackupHistory) {
+func ancestorsOf(h *record.BackupHistory) (all []*record.BackupHistory) {
 	for h = h.Parent; h != nil; h = h.Parent {
 		all = append(all, h)
 	}

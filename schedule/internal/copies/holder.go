@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -119,7 +119,7 @@ func (k *Keeper) fetch(ctx context.Context, machine, name string, isDamaged bool
 // pull makes this machine a holder with the latest snapshot of a group, and returns that. If fresh is set, the source
 // first takes one. The function runs while the snapshot cannot go away.
 func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(int64), use func(snapshot string) error) error {
-	return k.current(ctx, id, func(g registry.VolumeGroup) (err error) {
+	return k.current(ctx, id, func(g record.VolumeGroup) (err error) {
 		if g.Machine == k.self || g.Epoch == "" {
 			return errMoved
 		}
@@ -150,14 +150,14 @@ var errDamaged = errors.New("the copy differs from the source")
 
 // record makes a snapshot the copy of this machine. It fails if the copy was found damaged after g was read: a
 // difference inherits the damage.
-func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
+func (k *Keeper) record(ctx context.Context, g record.VolumeGroup, s subvolume) error {
 	var inherits bool
 	wasDamaged := k.hasDamage(g)
-	err := k.update(ctx, g, func(g *registry.VolumeGroup) {
+	err := k.update(ctx, g, func(g *record.VolumeGroup) {
 		inherits = k.hasDamage(*g) && !wasDamaged
 		if !inherits {
 			lacksVolumes := k.checkComplete(s.name, g.Volumes) != nil
-			transition.Copied(g, registry.Holder{Machine: k.self, Snapshot: s.name, Time: s.time, Filling: lacksVolumes})
+			transition.Copied(g, record.Holder{Machine: k.self, Snapshot: s.name, Time: s.time, Filling: lacksVolumes})
 		}
 	})
 	if inherits {
@@ -166,7 +166,7 @@ func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume
 	return err
 }
 
-func (k *Keeper) hasDamage(g registry.VolumeGroup) bool {
+func (k *Keeper) hasDamage(g record.VolumeGroup) bool {
 	return g.Holder(k.self) != nil && g.Holder(k.self).Damaged
 }
 
@@ -182,7 +182,7 @@ func (k *Keeper) checkComplete(name string, want []unit.Volume) error {
 }
 
 // follow is the job of a holder.
-func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
+func (k *Keeper) follow(ctx context.Context, g record.VolumeGroup) error {
 	h := g.Holder(k.self)
 	if h == nil || g.Latest == "" || g.Fault != "" {
 		return nil
@@ -196,7 +196,7 @@ func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
 	if err == nil || ctx.Err() != nil || errors.Is(err, errDamaged) {
 		return err
 	}
-	return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) {
+	return errors.Join(err, k.update(ctx, g, func(g *record.VolumeGroup) {
 		transition.CopyFailed(g, k.self, textOf(err), errors.Is(err, syscall.EROFS), time.Now().UTC())
 	}))
 }

@@ -17,10 +17,11 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -44,7 +45,7 @@ type Places interface {
 	Present(ctx context.Context, name string, volumes []unit.Volume, save func(dir string, mounts map[string]string) error) error
 
 	Fetch(ctx context.Context, v unit.Volume, isNew bool, report func(bytes int64), fill transfer.Filler) error
-	Install(ctx context.Context, v unit.Volume, records []registry.Volume) error
+	Install(ctx context.Context, v unit.Volume, records []record.Volume) error
 	Discard(ctx context.Context, v unit.Volume) error
 	Unpack(ctx context.Context, dir string, report func(bytes int64), fill transfer.Filler) error
 }
@@ -53,7 +54,7 @@ type Places interface {
 func machineTag(id string) string { return "machine:" + id }
 
 // LastInPlace finds the latest backup that the machine of a record has made in place. The list is sorted.
-func LastInPlace(all []restic.Snapshot, v registry.Volume) (restic.Snapshot, error) {
+func LastInPlace(all []restic.Snapshot, v record.Volume) (restic.Snapshot, error) {
 	own := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool { return !s.HasTag(machineTag(v.Machine)) })
 	return restic.Find(own, transfer.Folder(v.Name), time.Time{})
 }
@@ -81,17 +82,17 @@ func (k *Keeper) backupsInPlace(volume string) job {
 	return (&placeSaver{Keeper: k, volume: volume}).step
 }
 
-func (s *placeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
+func (s *placeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 	if clusterLevel, err := s.Registry.Level(ctx); err != nil || clusterLevel < level.SafeDefaults {
 		return err
 	}
 	cache := s.cache.Load()
 	round := cache.Repository().Round
 	coverage, set := cache.InPlace(s.volume, s.self)
-	if coverage == registry.CoverageUndecided {
+	if coverage == layout.CoverageUndecided {
 		return s.measure(ctx, set[0], round)
 	}
-	if coverage != registry.CoveredInPlace || set[0].Name != s.volume || isReplaced(set, cache.Moves()) {
+	if coverage != layout.CoveredInPlace || set[0].Name != s.volume || isReplaced(set, cache.Moves()) {
 		return nil
 	}
 	if isDue, _ := s.planSet(set, round); !isDue {
@@ -108,20 +109,20 @@ func (s *placeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 	}
 	s.looked = time.Now()
 	o := s.conclude(&s.last, round, isTest, err)
-	return errors.Join(err, s.note(ctx, set, func(b *registry.InPlaceBackup) { transition.ConcludedInPlace(b, o) }))
+	return errors.Join(err, s.note(ctx, set, func(b *record.InPlaceBackup) { transition.ConcludedInPlace(b, o) }))
 }
 
 // isReplaced reports whether a move is taking some volumes away, or replacing their files.
-func isReplaced(set []registry.Volume, moves []registry.Move) bool {
-	return slices.ContainsFunc(moves, func(m registry.Move) bool {
-		return !m.Finished() && m.Group.Dir == "" && slices.ContainsFunc(set, func(v registry.Volume) bool { return m.Carries(v.Name) })
+func isReplaced(set []record.Volume, moves []record.Move) bool {
+	return slices.ContainsFunc(moves, func(m record.Move) bool {
+		return !m.Finished() && m.Group.Dir == "" && slices.ContainsFunc(set, func(v record.Volume) bool { return m.Carries(v.Name) })
 	})
 }
 
-func (s *placeSaver) reread(ctx context.Context, set []registry.Volume) ([]registry.Volume, error) {
+func (s *placeSaver) reread(ctx context.Context, set []record.Volume) ([]record.Volume, error) {
 	all, err := s.Registry.Volumes(ctx)
 	for i, old := range set {
-		if j := slices.IndexFunc(all, func(v registry.Volume) bool { return v.Name == old.Name && v.Machine == s.self }); j >= 0 {
+		if j := slices.IndexFunc(all, func(v record.Volume) bool { return v.Name == old.Name && v.Machine == s.self }); j >= 0 {
 			set[i] = all[j]
 		}
 	}
@@ -129,8 +130,8 @@ func (s *placeSaver) reread(ctx context.Context, set []registry.Volume) ([]regis
 }
 
 // planSet is plan for the volume that is furthest behind.
-func (s *placeSaver) planSet(set []registry.Volume, round int) (isDue, withTest bool) {
-	b := slices.MinFunc(set, func(a, b registry.Volume) int {
+func (s *placeSaver) planSet(set []record.Volume, round int) (isDue, withTest bool) {
+	b := slices.MinFunc(set, func(a, b record.Volume) int {
 		return cmp.Or(cmp.Compare(a.Backup.Round, b.Backup.Round), a.Backup.Tested.Compare(b.Backup.Tested))
 	}).Backup
 	rest := time.Since(s.looked)
@@ -144,7 +145,7 @@ func (s *placeSaver) planSet(set []registry.Volume, round int) (isDue, withTest 
 	return isDue, withTest
 }
 
-func (s *placeSaver) note(ctx context.Context, set []registry.Volume, change func(*registry.InPlaceBackup)) (err error) {
+func (s *placeSaver) note(ctx context.Context, set []record.Volume, change func(*record.InPlaceBackup)) (err error) {
 	for _, v := range set {
 		err = errors.Join(err, s.Registry.UpdateInPlaceBackup(ctx, v.Name, s.self, change))
 	}
@@ -152,7 +153,7 @@ func (s *placeSaver) note(ctx context.Context, set []registry.Volume, change fun
 }
 
 // measure records the size of a folder that waits for a choice, and so answers the round.
-func (s *placeSaver) measure(ctx context.Context, v registry.Volume, round int) (err error) {
+func (s *placeSaver) measure(ctx context.Context, v record.Volume, round int) (err error) {
 	size := v.Backup.Size
 	if time.Since(s.measured) >= measureInterval {
 		s.measured = time.Now()
@@ -161,18 +162,18 @@ func (s *placeSaver) measure(ctx context.Context, v registry.Volume, round int) 
 	if size == v.Backup.Size && round == v.Backup.Round {
 		return err
 	}
-	return errors.Join(err, s.note(ctx, []registry.Volume{v}, func(b *registry.InPlaceBackup) {
+	return errors.Join(err, s.note(ctx, []record.Volume{v}, func(b *record.InPlaceBackup) {
 		b.Size = size
 		b.Round = round
 	}))
 }
 
-func placeOf(v registry.Volume) unit.Volume { return registry.VolumeGroups(nil).For(v).Volumes[0] }
+func placeOf(v record.Volume) unit.Volume { return record.VolumeGroups(nil).For(v).Volumes[0] }
 
 // outermost returns the volumes that lie inside no other one.
-func outermost(set []registry.Volume) []registry.Volume {
-	return slices.DeleteFunc(slices.Clone(set), func(v registry.Volume) bool {
-		return slices.ContainsFunc(set, func(o registry.Volume) bool { return strings.HasPrefix(v.Name, o.Name+"/") })
+func outermost(set []record.Volume) []record.Volume {
+	return slices.DeleteFunc(slices.Clone(set), func(v record.Volume) bool {
+		return slices.ContainsFunc(set, func(o record.Volume) bool { return strings.HasPrefix(v.Name, o.Name+"/") })
 	})
 }
 
@@ -182,7 +183,7 @@ type state struct {
 	volumes []unit.Volume // those with files
 }
 
-func (s *placeSaver) look(ctx context.Context, set []registry.Volume) (now state, _ error) {
+func (s *placeSaver) look(ctx context.Context, set []record.Volume) (now state, _ error) {
 	sum := sha256.New()
 	for _, v := range outermost(set) {
 		for _, user := range v.Users {
@@ -207,7 +208,7 @@ func (s *placeSaver) look(ctx context.Context, set []registry.Volume) (now state
 }
 
 // awaitQuiet does step 1. Files with the stamp of the last backup have been quiet since.
-func (s *placeSaver) awaitQuiet(ctx context.Context, set []registry.Volume) (state, error) {
+func (s *placeSaver) awaitQuiet(ctx context.Context, set []record.Volume) (state, error) {
 	known := set[0].Backup.Stamp
 	end := time.Now().Add(quietLimit)
 	for looks := 1; ; looks++ {
@@ -228,7 +229,7 @@ func (s *placeSaver) awaitQuiet(ctx context.Context, set []registry.Volume) (sta
 }
 
 // backUp reports whether it has come as far as the test.
-func (s *placeSaver) backUp(ctx context.Context, set []registry.Volume, withTest bool) (isTest bool, _ error) {
+func (s *placeSaver) backUp(ctx context.Context, set []record.Volume, withTest bool) (isTest bool, _ error) {
 	repository, record, err := s.repository(ctx)
 	if err != nil {
 		return false, err
@@ -263,8 +264,8 @@ func (s *placeSaver) backUp(ctx context.Context, set []registry.Volume, withTest
 }
 
 // save does steps 2 and 3, and records the backup.
-func (s *placeSaver) save(ctx context.Context, repository Repository, record registry.Repository, set []registry.Volume, before state, parent string) (saved restic.Snapshot, _ error) {
-	o := restic.SaveOptions{History: record.History.Name, Parent: parent, MayLack: true}
+func (s *placeSaver) save(ctx context.Context, repository Repository, rec record.Repository, set []record.Volume, before state, parent string) (saved restic.Snapshot, _ error) {
+	o := restic.SaveOptions{History: rec.History.Name, Parent: parent, MayLack: true}
 	for _, v := range before.volumes {
 		o.Tags = append(o.Tags, transfer.Folder(v.Name))
 	}
@@ -283,25 +284,25 @@ func (s *placeSaver) save(ctx context.Context, repository Repository, record reg
 	}
 	if errLook != nil && err == nil {
 		s.torn = append(s.torn, saved)
-		return saved, cmp.Or(s.withdraw(ctx, repository, record), errLook)
+		return saved, cmp.Or(s.withdraw(ctx, repository, rec), errLook)
 	}
 	if err != nil {
 		return saved, err
 	}
-	result := registry.InPlaceBackup{ID: saved.ID, Stamp: before.stamp, Endpoint: s.Machine.Endpoint}
+	result := record.InPlaceBackup{ID: saved.ID, Stamp: before.stamp, Endpoint: s.Machine.Endpoint}
 	result.Time = o.Time
 	result.Ahead = saved.Ahead
 	result.Unreadable = nameFiles(saved.Lacks, len(saved.Lacks))
-	err = s.note(ctx, set, func(b *registry.InPlaceBackup) { transition.SavedInPlace(b, result) })
+	err = s.note(ctx, set, func(b *record.InPlaceBackup) { transition.SavedInPlace(b, result) })
 	if err != nil || set[0].Backup.ID != "" {
 		return saved, err
 	}
 	// A restored cluster must know the volumes, so the store does not wait for its hour.
-	return saved, s.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
+	return saved, s.Registry.UpdateRepository(ctx, func(r *record.Repository) { r.StoreVersion = "" })
 }
 
 // withdraw takes the torn backups out of the repository, also if the job has just ended.
-func (s *placeSaver) withdraw(ctx context.Context, repository Repository, record registry.Repository) error {
+func (s *placeSaver) withdraw(ctx context.Context, repository Repository, record record.Repository) error {
 	if ctx.Err() != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), withdrawLimit)

@@ -43,6 +43,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -88,7 +89,7 @@ type Disk interface {
 // Config configures a Keeper. All fields but Interval and Logger are required.
 type Config struct {
 	Registry *registry.Registry
-	Machine  registry.Machine
+	Machine  record.Machine
 	Runner   unit.Runner
 	Disk     Disk
 	// Transport reaches the Keepers of other machines. Answers reports whether the kernel at an endpoint is alive.
@@ -143,7 +144,7 @@ func New(cfg Config) *Keeper {
 }
 
 // job is one step of a goroutine. It runs at each Interval, and after each change of a record.
-type job func(context.Context, registry.VolumeGroup) error
+type job func(context.Context, record.VolumeGroup) error
 
 // Run does the jobs of this machine until ctx ends.
 func (k *Keeper) Run(ctx context.Context, store Store) error {
@@ -162,7 +163,7 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 	for workers := map[[3]string]worker{}; ; {
 		before := workers
 		workers = map[[3]string]worker{}
-		k.eachJob(cache, store, func(name string, g registry.VolumeGroup, step job) {
+		k.eachJob(cache, store, func(name string, g record.VolumeGroup, step job) {
 			key := [3]string{name, g.ID, g.Epoch}
 			w, exists := before[key]
 			if !exists {
@@ -188,15 +189,15 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 }
 
 // eachJob is the table of all jobs.
-func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name string, _ registry.VolumeGroup, _ job)) {
-	add("search", registry.VolumeGroup{}, k.findStrays)
-	add("cleanup after a restore", registry.VolumeGroup{}, k.discards())
+func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name string, _ record.VolumeGroup, _ job)) {
+	add("search", record.VolumeGroup{}, k.findStrays)
+	add("cleanup after a restore", record.VolumeGroup{}, k.discards())
 	groups := cache.VolumeGroups()
 	if cache.Repository().IsOn() {
-		add("backup of the store", registry.VolumeGroup{}, k.storeBackups(store))
+		add("backup of the store", record.VolumeGroup{}, k.storeBackups(store))
 		for _, v := range cache.Volumes() {
 			if v.Machine == k.self && !v.Forgotten && groups.Of(v.Name, k.self).ID == "" {
-				add("backup of volume "+v.Name, registry.VolumeGroup{}, k.backupsInPlace(v.Name))
+				add("backup of volume "+v.Name, record.VolumeGroup{}, k.backupsInPlace(v.Name))
 			}
 		}
 	}
@@ -221,7 +222,7 @@ func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name strin
 }
 
 // repeat runs a job until ctx ends. After each further failure it waits twice as long, up to two intervals.
-func (k *Keeper) repeat(ctx context.Context, name string, g registry.VolumeGroup, wake chan struct{}, step job) {
+func (k *Keeper) repeat(ctx context.Context, name string, g record.VolumeGroup, wake chan struct{}, step job) {
 	var pause time.Duration
 	for logged := ""; wait.Sleep(ctx, pause) == nil; {
 		select {
@@ -274,7 +275,7 @@ func holding(ctx context.Context, lock chan struct{}, work func() error) error {
 }
 
 // current is like locked, and passes the record as a quorum has it.
-func (k *Keeper) current(ctx context.Context, id string, work func(registry.VolumeGroup) error) error {
+func (k *Keeper) current(ctx context.Context, id string, work func(record.VolumeGroup) error) error {
 	return k.locked(ctx, id, func() error {
 		all, err := k.Registry.VolumeGroups(ctx)
 		if err != nil {
@@ -285,8 +286,8 @@ func (k *Keeper) current(ctx context.Context, id string, work func(registry.Volu
 }
 
 // update changes a record unless it has another epoch by now.
-func (k *Keeper) update(ctx context.Context, g registry.VolumeGroup, change func(*registry.VolumeGroup)) error {
-	return k.Registry.UpdateVolumeGroup(ctx, g.ID, func(now *registry.VolumeGroup) error {
+func (k *Keeper) update(ctx context.Context, g record.VolumeGroup, change func(*record.VolumeGroup)) error {
+	return k.Registry.UpdateVolumeGroup(ctx, g.ID, func(now *record.VolumeGroup) error {
 		if now.ID == "" || now.Epoch != g.Epoch {
 			return errMoved
 		}
@@ -335,8 +336,8 @@ func (s subvolume) as(kind string) string {
 // covers reports whether a snapshot is the same as another one, or has grown from it in the same epoch.
 func (s subvolume) covers(o subvolume) bool { return s.epoch == o.epoch && s.version >= o.version }
 
-func liveOf(g registry.VolumeGroup) string { return epoch.Live(g.ID, g.Epoch) }
-func nextOf(id, epoch string) string       { return id + "/next-" + epoch }
+func liveOf(g record.VolumeGroup) string { return epoch.Live(g.ID, g.Epoch) }
+func nextOf(id, epoch string) string     { return id + "/next-" + epoch }
 
 // list returns the subvolumes of a group by name.
 func (k *Keeper) list(ctx context.Context, id string) (map[string]subvolume, error) {

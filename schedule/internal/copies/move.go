@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/procedure"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Copy does the tasks of the target of a move, see registry.GroupMove. It implements agent.Copier.
-func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
-	report := func(bytes int64) { progress(registry.MoveProgress{Done: bytes}) }
+func (k *Keeper) Copy(ctx context.Context, m record.Move, progress func(record.MoveProgress)) error {
+	report := func(bytes int64) { progress(record.MoveProgress{Done: bytes}) }
 	switch procedure.StepOf(m).Task {
 	case procedure.CatchUp:
 		return k.catchUp(ctx, m.Group.ID, report)
@@ -39,8 +39,8 @@ func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(regist
 }
 
 // useCopy makes the next epoch of a fail-over.
-func (k *Keeper) useCopy(ctx context.Context, m registry.Move) error {
-	return k.current(ctx, m.Group.ID, func(g registry.VolumeGroup) error {
+func (k *Keeper) useCopy(ctx context.Context, m record.Move) error {
+	return k.current(ctx, m.Group.ID, func(g record.VolumeGroup) error {
 		if g.Holder(k.self) == nil {
 			return errors.New("the target has no copy")
 		}
@@ -63,7 +63,7 @@ func (k *Keeper) catchUp(ctx context.Context, id string, report func(int64)) err
 }
 
 // stage makes the next epoch of a move from a snapshot.
-func (k *Keeper) stage(ctx context.Context, m registry.Move, snapshot string) error {
+func (k *Keeper) stage(ctx context.Context, m record.Move, snapshot string) error {
 	if parse(snapshot).name == "" {
 		return errors.New("the target has no copy")
 	}
@@ -71,7 +71,7 @@ func (k *Keeper) stage(ctx context.Context, m registry.Move, snapshot string) er
 }
 
 // makeNext lets a function fill the next epoch, checks the result, and names its origin in the move.
-func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, at time.Time, fill func(next string) error) error {
+func (k *Keeper) makeNext(ctx context.Context, m record.Move, origin string, at time.Time, fill func(next string) error) error {
 	next := nextOf(m.Group.ID, m.Group.Epoch)
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err == nil {
@@ -94,7 +94,7 @@ func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, a
 }
 
 // nameOrigin records the data that the target of a move has chosen.
-func (k *Keeper) nameOrigin(ctx context.Context, m registry.Move, origin string, at time.Time) error {
+func (k *Keeper) nameOrigin(ctx context.Context, m record.Move, origin string, at time.Time) error {
 	m, err := k.Registry.CurrentMove(ctx, m)
 	if err != nil {
 		return err

@@ -9,16 +9,16 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // BackupPoints returns the result of Backups as recovery points. Of several backups of one snapshot, it returns the
 // one that a restore takes.
-func (k *Keeper) BackupPoints(ctx context.Context, g registry.VolumeGroup) (points []registry.RecoveryPoint, _ error) {
+func (k *Keeper) BackupPoints(ctx context.Context, g record.VolumeGroup) (points []record.RecoveryPoint, _ error) {
 	all, err := k.Backups(ctx, g)
 	for _, s := range slices.CompactFunc(all, func(a, b restic.Snapshot) bool { return a.Time.Equal(b.Time) }) {
-		p := registry.RecoveryPoint{Kind: registry.PointBackup, Time: s.Time.UTC(), Snapshot: s.Origin()}
+		p := record.RecoveryPoint{Kind: record.PointBackup, Time: s.Time.UTC(), Snapshot: s.Origin()}
 		missing := slices.IndexFunc(g.Volumes, func(v unit.Volume) bool { return !s.HasTag(transfer.Folder(v.Name)) })
 		switch {
 		case missing >= 0:

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -20,7 +20,7 @@ import (
 // user has asked for that.
 type reading struct {
 	*Keeper
-	m          registry.Move
+	m          record.Move
 	repository Repository
 	backup     restic.Snapshot
 	whole      restic.Snapshot // the last whole backup up to that one, if there is one
@@ -31,7 +31,7 @@ type reading struct {
 type destination func(ctx context.Context, report func(bytes int64), fill transfer.Filler) error
 
 // beginReading finds the backup of a volume of a group. With isPart it omits the other volumes of that backup.
-func (k *Keeper) beginReading(ctx context.Context, m registry.Move, g registry.VolumeGroup, v unit.Volume, isPart bool) (_ *reading, err error) {
+func (k *Keeper) beginReading(ctx context.Context, m record.Move, g record.VolumeGroup, v unit.Volume, isPart bool) (_ *reading, err error) {
 	r := &reading{Keeper: k, m: m}
 	if r.repository, _, err = k.repository(ctx); err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (r *reading) refuse(loss error) error {
 }
 
 // read downloads the backup, and names an accepted loss in the move.
-func (r *reading) read(ctx context.Context, to destination, progress func(registry.MoveProgress)) error {
+func (r *reading) read(ctx context.Context, to destination, progress func(record.MoveProgress)) error {
 	err := download(ctx, r.repository, r.backup, to, progress)
 	lost, isLoss := errors.AsType[*restic.LossError](err)
 	if !isLoss {
@@ -82,7 +82,7 @@ func (r *reading) read(ctx context.Context, to destination, progress func(regist
 }
 
 // explainLoss returns the result of a restore into a folder.
-func explainLoss(m registry.Move, loss error) error {
+func explainLoss(m record.Move, loss error) error {
 	if loss != nil && !m.Group.Partial {
 		return fmt.Errorf("%w. All other files are in %s", loss, m.Group.Dir)
 	}
@@ -90,7 +90,7 @@ func explainLoss(m registry.Move, loss error) error {
 }
 
 // download restores a backup. After a *restic.LossError, the destination has all other files.
-func download(ctx context.Context, repository Repository, s restic.Snapshot, to destination, progress func(registry.MoveProgress)) error {
+func download(ctx context.Context, repository Repository, s restic.Snapshot, to destination, progress func(record.MoveProgress)) error {
 	var step atomic.Int64 // a restic.Step
 	var done int64
 	report := func(bytes int64) {
@@ -100,11 +100,11 @@ func download(ctx context.Context, repository Repository, s restic.Snapshot, to 
 		done = max(done, bytes)
 		switch restic.Step(step.Load()) {
 		case restic.Downloading:
-			progress(registry.MoveProgress{Step: stepDownloading, Size: s.Size(), Done: done})
+			progress(record.MoveProgress{Step: stepDownloading, Size: s.Size(), Done: done})
 		case restic.Retrying:
-			progress(registry.MoveProgress{Step: stepRetrying, Size: s.Size(), Done: done})
+			progress(record.MoveProgress{Step: stepRetrying, Size: s.Size(), Done: done})
 		case restic.Verifying:
-			progress(registry.MoveProgress{Step: stepVerifying})
+			progress(record.MoveProgress{Step: stepVerifying})
 		}
 	}
 	report(0)

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,7 +28,7 @@ const (
 )
 
 // restore makes the next epoch from kept data or from a backup.
-func (k *Keeper) restore(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
+func (k *Keeper) restore(ctx context.Context, m record.Move, progress func(record.MoveProgress)) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil {
 		return err
@@ -58,14 +59,14 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, progress func(reg
 	if err != nil || m.Group.Dir == "" {
 		return err
 	}
-	report := func(bytes int64) { progress(registry.MoveProgress{Step: stepExtracting, Done: bytes}) }
+	report := func(bytes int64) { progress(record.MoveProgress{Step: stepExtracting, Done: bytes}) }
 	if err := k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report); err != nil {
 		return errors.Join(err, loss)
 	}
 	return explainLoss(m, loss)
 }
 
-func (k *Keeper) restoreKept(ctx context.Context, m registry.Move, groups registry.VolumeGroups) error {
+func (k *Keeper) restoreKept(ctx context.Context, m record.Move, groups record.VolumeGroups) error {
 	kept, _, err := groups.Kept(m.Group.Kept)
 	if err != nil {
 		return err
@@ -78,7 +79,7 @@ func (k *Keeper) restoreKept(ctx context.Context, m registry.Move, groups regist
 //
 // A volume may have been in another group before. The backups of that group count if they are older than all
 // backups of the volume in this group, and if no other group has a volume with that name now.
-func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.Snapshot, error) {
+func (k *Keeper) Backups(ctx context.Context, g record.VolumeGroup) ([]restic.Snapshot, error) {
 	if g.ID == "" {
 		return k.backupsOfPlace(ctx, g)
 	}
@@ -86,13 +87,13 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	if err != nil {
 		return nil, err
 	}
-	repository, record, err := k.repository(ctx)
+	repository, rec, err := k.repository(ctx)
 	if err != nil {
 		return nil, err
 	}
 	tags := []string{GroupTag(g)}
 	for _, v := range g.Volumes {
-		hasName := func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(v.Name) }
+		hasName := func(o record.VolumeGroup) bool { return o.ID != g.ID && o.Has(v.Name) }
 		if !slices.ContainsFunc(groups, hasName) {
 			tags = append(tags, transfer.Folder(v.Name))
 		}
@@ -104,7 +105,7 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	var usable []restic.Snapshot
 	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
 	for _, s := range slices.Backward(all) {
-		if !continues(record.History, s) {
+		if !continues(rec.History, s) {
 			continue
 		}
 		isOwn := s.HasTag(GroupTag(g))
@@ -121,7 +122,7 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 }
 
 // snapshotsOf lists the backups of all histories that have one of some tags, the latest first.
-func (k *Keeper) snapshotsOf(ctx context.Context, repository Repository, g registry.VolumeGroup, tags ...string) ([]restic.Snapshot, error) {
+func (k *Keeper) snapshotsOf(ctx context.Context, repository Repository, g record.VolumeGroup, tags ...string) ([]restic.Snapshot, error) {
 	all, err := repository.Snapshots(ctx, tags...)
 	if err != nil {
 		return nil, k.explainUnreadable(err)
@@ -137,7 +138,7 @@ func (k *Keeper) explainUnreadable(err error) error {
 }
 
 // continues reports whether a backup is from a history, or from an ancestor before its end.
-func continues(history registry.BackupHistory, s restic.Snapshot) bool {
+func continues(history record.BackupHistory, s restic.Snapshot) bool {
 	for h := &history; h != nil; h = h.Parent {
 		isInTime := h.End.IsZero() || !s.Time.After(h.End)
 		if h.EndNumber > 0 && s.Number() > 0 {
@@ -151,7 +152,7 @@ func continues(history registry.BackupHistory, s restic.Snapshot) bool {
 }
 
 // findBackup returns the backup for a restore, and the last whole one up to it, if there is one.
-func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup) (found, whole restic.Snapshot, _ error) {
+func (k *Keeper) findBackup(ctx context.Context, m record.Move, g record.VolumeGroup) (found, whole restic.Snapshot, _ error) {
 	volume := m.Volumes[0] // with Dir, it may be inside a volume of the group, or have left the group
 	for _, v := range g.Volumes {
 		if v.Overlaps(volume.Name) {
@@ -175,8 +176,8 @@ func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.Vol
 }
 
 // restoreBackup makes the next epoch. It returns an accepted loss of files.
-func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup, progress func(registry.MoveProgress)) (loss, _ error) {
-	progress(registry.MoveProgress{Step: stepLooking})
+func (k *Keeper) restoreBackup(ctx context.Context, m record.Move, g record.VolumeGroup, progress func(record.MoveProgress)) (loss, _ error) {
+	progress(record.MoveProgress{Step: stepLooking})
 	r, err := k.beginReading(ctx, m, g, m.Volumes[0], false)
 	if err != nil {
 		return nil, err
@@ -186,19 +187,19 @@ func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, g registry.
 }
 
 // checkSourceIsOff fails if the lost source of a group without Failover= may be writing. A drill runs beside it.
-func (k *Keeper) checkSourceIsOff(ctx context.Context, g registry.VolumeGroup) error {
-	record, errRecord := k.Registry.Repository(ctx)
+func (k *Keeper) checkSourceIsOff(ctx context.Context, g record.VolumeGroup) error {
+	rec, errRecord := k.Registry.Repository(ctx)
 	machines, err := k.Registry.Machines(ctx)
 	if err = cmp.Or(err, errRecord); err != nil {
 		return err
 	}
-	isInCluster := slices.ContainsFunc(machines, func(o registry.Machine) bool { return o.Endpoint == g.Endpoint })
-	isHarmless := g.Failover > 0 || isInCluster || record.History.Drill
+	isInCluster := slices.ContainsFunc(machines, func(o record.Machine) bool { return o.Endpoint == g.Endpoint })
+	isHarmless := g.Failover > 0 || isInCluster || rec.History.Drill
 	if isHarmless || !k.Answers(ctx, g.Endpoint) {
 		return nil
 	}
 	const fault = "the old machine still answers, so its units may be writing: turn it off, or bring it back into the cluster"
-	if record.History.Parent == nil {
+	if rec.History.Parent == nil {
 		return errors.New(fault)
 	}
 	return errors.New(fault + `. For a drill, run "strake leave --force" here, and then "strake restore" with --drill`)
@@ -206,7 +207,7 @@ func (k *Keeper) checkSourceIsOff(ctx context.Context, g registry.VolumeGroup) e
 
 // fence returns nil when the source of a recovery cannot write. With Failover=, it takes the leases of all units,
 // and the agent continues them. Otherwise a user has confirmed that a silent source is off.
-func (k *Keeper) fence(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
+func (k *Keeper) fence(ctx context.Context, m record.Move, progress func(record.MoveProgress)) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil || m.From == k.self {
 		return err
@@ -225,7 +226,7 @@ func (k *Keeper) fence(ctx context.Context, m registry.Move, progress func(regis
 			held, isHeld := errors.AsType[*registry.LeaseHeldError](err)
 			switch {
 			case isHeld && held.MachineID == m.From:
-				progress(registry.MoveProgress{Step: "waiting until the old machine loses the lease of " + g.Units[i]})
+				progress(record.MoveProgress{Step: "waiting until the old machine loses the lease of " + g.Units[i]})
 				return err
 			case err != nil && !isHeld:
 				return err

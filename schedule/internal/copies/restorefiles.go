@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // This file has the restores that need no pool. For a move without a group, the target:
@@ -25,23 +25,23 @@ import (
 
 // backupsOfPlace is Backups for a volume outside the pool. The backups from its time in a pool or on another machine
 // count, too, unless several machines have a volume with its name.
-func (k *Keeper) backupsOfPlace(ctx context.Context, g registry.VolumeGroup) ([]restic.Snapshot, error) {
+func (k *Keeper) backupsOfPlace(ctx context.Context, g record.VolumeGroup) ([]restic.Snapshot, error) {
 	records, errRecords := k.Registry.Volumes(ctx)
-	repository, record, err := k.repository(ctx)
+	repository, rec, err := k.repository(ctx)
 	if err := cmp.Or(errRecords, err); err != nil {
 		return nil, err
 	}
 	name := g.Volumes[0].Name
 	all, err := k.snapshotsOf(ctx, repository, g, transfer.Folder(name))
-	hasNamesake := slices.ContainsFunc(records, func(v registry.Volume) bool { return v.Name == name && v.Machine != g.Machine && !v.Forgotten })
+	hasNamesake := slices.ContainsFunc(records, func(v record.Volume) bool { return v.Name == name && v.Machine != g.Machine && !v.Forgotten })
 	return slices.DeleteFunc(all, func(s restic.Snapshot) bool {
 		isOfNamesake := hasNamesake && !s.HasTag(machineTag(g.Machine))
-		return isOfNamesake || !continues(record.History, s)
+		return isOfNamesake || !continues(rec.History, s)
 	}), err
 }
 
 // restoredVolumes returns the records on the source for which a move reads backups, and the others of the move.
-func (k *Keeper) restoredVolumes(ctx context.Context, m registry.Move) (restored, skipped []registry.Volume, _ error) {
+func (k *Keeper) restoredVolumes(ctx context.Context, m record.Move) (restored, skipped []record.Volume, _ error) {
 	all, err := k.Registry.Volumes(ctx)
 	for _, v := range all {
 		switch {
@@ -56,12 +56,12 @@ func (k *Keeper) restoredVolumes(ctx context.Context, m registry.Move) (restored
 }
 
 // hasNeverHadFiles is true for a volume outside the pool whose unit has never started.
-func hasNeverHadFiles(v registry.Volume, groups registry.VolumeGroups) bool {
+func hasNeverHadFiles(v record.Volume, groups record.VolumeGroups) bool {
 	return v.Epoch == "" && v.Backup.ID == "" && groups.For(v).ID == ""
 }
 
 // checkSourcesAreOff is checkSourceIsOff for the volumes of a move.
-func (k *Keeper) checkSourcesAreOff(ctx context.Context, m registry.Move, restored []registry.Volume, groups registry.VolumeGroups) error {
+func (k *Keeper) checkSourcesAreOff(ctx context.Context, m record.Move, restored []record.Volume, groups record.VolumeGroups) error {
 	for _, v := range restored {
 		if g := groups.For(v); g.Endpoint != "" && m.From != m.To {
 			return k.checkSourceIsOff(ctx, g)
@@ -71,7 +71,7 @@ func (k *Keeper) checkSourcesAreOff(ctx context.Context, m registry.Move, restor
 }
 
 // fetchFiles does step 1.
-func (k *Keeper) fetchFiles(ctx context.Context, m registry.Move, groups registry.VolumeGroups, progress func(registry.MoveProgress)) error {
+func (k *Keeper) fetchFiles(ctx context.Context, m record.Move, groups record.VolumeGroups, progress func(record.MoveProgress)) error {
 	restored, _, err := k.restoredVolumes(ctx, m)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (k *Keeper) fetchFiles(ctx context.Context, m registry.Move, groups registr
 	if err := k.checkSourcesAreOff(ctx, m, restored, groups); err != nil {
 		return err
 	}
-	progress(registry.MoveProgress{Step: stepLooking})
+	progress(record.MoveProgress{Step: stepLooking})
 	var readings []*reading
 	volumes := outermost(restored)
 	for _, v := range volumes { // a missing backup must fail the move before the first download
@@ -112,7 +112,7 @@ func (k *Keeper) fetchFiles(ctx context.Context, m registry.Move, groups registr
 }
 
 // installFiles does step 2. On another machine, the skipped volumes begin with whatever it has.
-func (k *Keeper) installFiles(ctx context.Context, m registry.Move) error {
+func (k *Keeper) installFiles(ctx context.Context, m record.Move) error {
 	groups, errGroups := k.Registry.VolumeGroups(ctx)
 	restored, skipped, err := k.restoredVolumes(ctx, m)
 	if err := cmp.Or(errGroups, err); err != nil {
@@ -129,7 +129,7 @@ func (k *Keeper) installFiles(ctx context.Context, m registry.Move) error {
 		}
 	}
 	for _, v := range outermost(restored) {
-		records := slices.DeleteFunc(slices.Concat(restored, skipped), func(o registry.Volume) bool { return !strings.HasPrefix(o.Name+"/", v.Name+"/") })
+		records := slices.DeleteFunc(slices.Concat(restored, skipped), func(o record.Volume) bool { return !strings.HasPrefix(o.Name+"/", v.Name+"/") })
 		err := k.Disk.Install(ctx, placeOf(v), records)
 		staysEmpty := errors.Is(err, fs.ErrNotExist) && hasNeverHadFiles(v, groups)
 		if err != nil && !staysEmpty {
@@ -142,9 +142,9 @@ func (k *Keeper) installFiles(ctx context.Context, m registry.Move) error {
 // discards returns the job for step 3.
 func (k *Keeper) discards() job {
 	isClean := map[string]bool{} // by batch
-	return func(ctx context.Context, _ registry.VolumeGroup) (err error) {
+	return func(ctx context.Context, _ record.VolumeGroup) (err error) {
 		for _, m := range k.cache.Load().Moves() {
-			hasFailed := m.Finished() && m.Phase != registry.MoveComplete
+			hasFailed := m.Finished() && m.Phase != record.MoveComplete
 			if !hasFailed || !k.restoresFiles(m) || isClean[m.Batch] {
 				continue
 			}
@@ -157,14 +157,14 @@ func (k *Keeper) discards() job {
 	}
 }
 
-func (k *Keeper) restoresFiles(m registry.Move) bool {
-	return m.Cause == registry.MoveRestore && m.Group.ID == "" && m.To == k.self
+func (k *Keeper) restoresFiles(m record.Move) bool {
+	return m.Cause == record.MoveRestore && m.Group.ID == "" && m.To == k.self
 }
 
 // discard removes the downloads of a move, unless a retry may be using the same folders.
-func (k *Keeper) discard(ctx context.Context, m registry.Move) (isDone bool, _ error) {
+func (k *Keeper) discard(ctx context.Context, m record.Move) (isDone bool, _ error) {
 	moves, err := k.Registry.Moves(ctx)
-	if err != nil || slices.ContainsFunc(moves, func(o registry.Move) bool { return !o.Finished() && k.restoresFiles(o) }) {
+	if err != nil || slices.ContainsFunc(moves, func(o record.Move) bool { return !o.Finished() && k.restoresFiles(o) }) {
 		return false, err
 	}
 	for _, v := range m.Volumes {
@@ -177,9 +177,9 @@ func (k *Keeper) discard(ctx context.Context, m registry.Move) (isDone bool, _ e
 const filesLock = "files"
 
 // extractFiles puts a backup of a volume outside the pool into a folder.
-func (k *Keeper) extractFiles(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
-	progress(registry.MoveProgress{Step: stepLooking})
-	g := registry.VolumeGroup{Machine: cmp.Or(m.Group.Of, m.From)}
+func (k *Keeper) extractFiles(ctx context.Context, m record.Move, progress func(record.MoveProgress)) error {
+	progress(record.MoveProgress{Step: stepLooking})
+	g := record.VolumeGroup{Machine: cmp.Or(m.Group.Of, m.From)}
 	r, err := k.beginReading(ctx, m, g, m.Volumes[0], false)
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // lateAfter is the time that a write may wait before its holder is behind.
@@ -30,7 +30,7 @@ var errMoved = errors.New("the data has changed its place")
 type faultError struct{ error }
 
 // open returns the version of the live data of a group. The caller holds its lock.
-func (k *Keeper) open(ctx context.Context, g registry.VolumeGroup) (version uint64, _ error) {
+func (k *Keeper) open(ctx context.Context, g record.VolumeGroup) (version uint64, _ error) {
 	if g.Machine != k.self || g.Epoch == "" {
 		return 0, errMoved
 	}
@@ -68,7 +68,7 @@ func (k *Keeper) snapshot(ctx context.Context, live, kind string) (name string, 
 
 // take makes VolumeGroup.Latest a snapshot with all writes so far, and returns it. For unchanged data it writes nothing.
 func (k *Keeper) take(ctx context.Context, id string) (latest string, err error) {
-	err = k.current(ctx, id, func(g registry.VolumeGroup) error {
+	err = k.current(ctx, id, func(g record.VolumeGroup) error {
 		begin := time.Now()
 		stamp := k.Registry.Now()
 		version, err := k.open(ctx, g)
@@ -89,7 +89,7 @@ func (k *Keeper) take(ctx context.Context, id string) (latest string, err error)
 			}
 		})
 		_, isFault := errors.AsType[faultError](err)
-		errRecord := k.update(ctx, g, func(g *registry.VolumeGroup) {
+		errRecord := k.update(ctx, g, func(g *record.VolumeGroup) {
 			if err != nil {
 				transition.SourceFailed(g, k.Machine.Endpoint, textOf(err), isFault)
 			} else {
@@ -107,7 +107,7 @@ func (k *Keeper) take(ctx context.Context, id string) (latest string, err error)
 // snapshots returns the job that calls take once in each interval.
 func (k *Keeper) snapshots() job {
 	var next time.Time
-	return func(ctx context.Context, g registry.VolumeGroup) (err error) {
+	return func(ctx context.Context, g record.VolumeGroup) (err error) {
 		// A snapshot in the first moments of an epoch would delay the start of the units.
 		if next.IsZero() && g.Latest == "" {
 			err = wait.Sleep(ctx, min(k.Interval, 3*time.Second))
@@ -123,20 +123,20 @@ func (k *Keeper) snapshots() job {
 // judgements returns the job that sets Holder.Behind. It never touches the disk, and takes no lock.
 func (k *Keeper) judgements() job {
 	begun := time.Now()
-	return func(ctx context.Context, g registry.VolumeGroup) error {
+	return func(ctx context.Context, g record.VolumeGroup) error {
 		var checked time.Time
 		k.with(g.ID, func(l *local) { checked = l.checked })
 		isLate := func(t time.Time) bool { return !t.IsZero() && time.Since(t) >= lateAfter }
 		isStuck := isLate(begun) && (checked.IsZero() || isLate(checked))
-		isBehind := func(h registry.Holder) bool {
+		isBehind := func(h record.Holder) bool {
 			hasWaited := !h.Lacks.IsZero() && k.Registry.Now().Sub(h.Lacks).Abs() >= lateAfter // a clock may have jumped back
 			return isStuck || hasWaited || h.Behind && checked.Before(begun)
 		}
-		isWrong := func(h registry.Holder) bool { return h.Behind != isBehind(h) }
+		isWrong := func(h record.Holder) bool { return h.Behind != isBehind(h) }
 		if g.Fault != "" || !slices.ContainsFunc(g.Holders, isWrong) && (!isStuck || g.Stuck != "") {
 			return nil
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.HoldersJudged(g, isBehind, isStuck) })
+		return k.update(ctx, g, func(g *record.VolumeGroup) { transition.HoldersJudged(g, isBehind, isStuck) })
 	}
 }
 

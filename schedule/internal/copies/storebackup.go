@@ -17,7 +17,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 const (
@@ -53,11 +53,11 @@ func (k *Keeper) storeBackups(store Store) job { return (&storeSaver{Keeper: k, 
 
 func (s *storeSaver) isInCharge() bool {
 	machines := s.cache.Load().Machines()
-	first := max(0, slices.IndexFunc(machines, func(m registry.Machine) bool { return m.Facts[registry.ResticFact] != "" }))
+	first := max(0, slices.IndexFunc(machines, func(m record.Machine) bool { return m.Facts[record.ResticFact] != "" }))
 	return len(machines) > 0 && machines[first].ID == s.self
 }
 
-func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
+func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 	r := s.cache.Load().Repository()
 	if r.StoreVersion == "" {
 		r.Store.Time = time.Time{}
@@ -75,11 +75,11 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 		return err
 	}
 	// write changes the record. The version of the backup includes these writes, so that they cause no further backup.
-	write := func(isSaved bool, change func(*registry.Repository)) error {
+	write := func(isSaved bool, change func(*record.Repository)) error {
 		index++
 		known := r.StoreVersion
 		r.StoreVersion = fmt.Sprint(index, revision)
-		return s.Registry.UpdateRepository(ctx, func(now *registry.Repository) {
+		return s.Registry.UpdateRepository(ctx, func(now *record.Repository) {
 			if now.Address != r.Address {
 				return
 			}
@@ -93,13 +93,13 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 	repository, id, sum, err := s.save(ctx)
 	if err != nil {
 		o := s.conclude(&s.last, r.Round, false, err)
-		return errors.Join(err, write(false, func(now *registry.Repository) {
+		return errors.Join(err, write(false, func(now *record.Repository) {
 			transition.Concluded(&now.Store, o)
 			now.Store.Lacks = cmp.Or(now.Store.Lacks, now.Store.Time, begin)
 		}))
 	}
 	o := s.conclude(&s.last, r.Round, false, nil)
-	err = write(true, func(now *registry.Repository) {
+	err = write(true, func(now *record.Repository) {
 		now.Store.Time = begin
 		now.Store.Lacks = time.Time{}
 		if !withTest {
@@ -122,7 +122,7 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 		errTest = repository.Verify(ctx)
 	}
 	o = s.conclude(&s.last, r.Round, true, errTest)
-	return errors.Join(errTest, write(true, func(now *registry.Repository) {
+	return errors.Join(errTest, write(true, func(now *record.Repository) {
 		transition.Concluded(&now.Store, o)
 		now.ThinError = thinError
 	}))

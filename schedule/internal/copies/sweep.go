@@ -13,16 +13,16 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // findStrays gives a record to the data of a group that the store does not know, as after its restore.
-func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
+func (k *Keeper) findStrays(ctx context.Context, _ record.VolumeGroup) error {
 	names, err := k.Disk.List(ctx)
 	for _, name := range names {
 		if id := parse(name).group; k.cache.Load().VolumeGroups().WithID(id).ID != id {
-			err = errors.Join(err, k.Registry.UpdateVolumeGroup(ctx, id, func(g *registry.VolumeGroup) error {
+			err = errors.Join(err, k.Registry.UpdateVolumeGroup(ctx, id, func(g *record.VolumeGroup) error {
 				transition.Found(g, id)
 				return nil
 			}))
@@ -34,8 +34,8 @@ func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
 // sweep is one pass over the subvolumes of a group. It collects the evidence for fateOf, and carries out the result.
 type sweep struct {
 	*Keeper
-	g     registry.VolumeGroup
-	moves []registry.Move
+	g     record.VolumeGroup
+	moves []record.Move
 	all   map[string]subvolume
 	// orphans has the monotonic time since which a snapshot is the last of its epoch, or a point has no record. The
 	// source of such a snapshot usually keeps a later one.
@@ -45,7 +45,7 @@ type sweep struct {
 // sweeps returns the job that sweeps a group.
 func (k *Keeper) sweeps() job {
 	orphans := map[string]time.Time{}
-	return func(ctx context.Context, g registry.VolumeGroup) error {
+	return func(ctx context.Context, g record.VolumeGroup) error {
 		return k.locked(ctx, g.ID, func() error {
 			all, err := k.list(ctx, g.ID)
 			if len(all) == 0 && g.Holder(k.self) == nil {
@@ -89,14 +89,14 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 	case newest.name != "" && isMisrecorded:
 		return true, s.record(ctx, s.g, newest)
 	case h != nil && h.Snapshot != "" && s.all[h.Snapshot].name == "":
-		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.CopyLost(g, s.self, textOf(broken)) })
+		return true, s.update(ctx, s.g, func(g *record.VolumeGroup) { transition.CopyLost(g, s.self, textOf(broken)) })
 	}
 	return false, nil
 }
 
 // hasRecovered reports whether a copy was out of use only while its pool took no writes. With a source, the next
 // copy would tell.
-func (s sweep) hasRecovered(h registry.Holder) bool {
+func (s sweep) hasRecovered(h record.Holder) bool {
 	hasFailed := h.Filling && h.Error != ""
 	if !hasFailed || h.Damaged || h.Snapshot == "" {
 		return false
@@ -132,7 +132,7 @@ func (s sweep) visit(ctx context.Context, o subvolume) error {
 func (s sweep) evidenceOf(o subvolume) evidence {
 	g := s.g
 	isMember := g.Machine == s.self || g.Holder(s.self) != nil
-	isCopy := slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Snapshot == o.name })
+	isCopy := slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Snapshot == o.name })
 	isRecorded := isCopy || o.name == g.Latest
 	return evidence{
 		kind:          o.kind,
@@ -163,7 +163,7 @@ func (s sweep) hasEnded(o subvolume) bool {
 
 // wasRecorded is false for a point that is newer than the record, as after a restore of the store.
 func (s sweep) wasRecorded(o subvolume) bool {
-	isLater := func(k registry.KeptData) bool { return k.Update != nil && parse(k.Snapshot).covers(o) }
+	isLater := func(k record.KeptData) bool { return k.Update != nil && parse(k.Snapshot).covers(o) }
 	return slices.ContainsFunc(s.g.Kept, isLater) || !o.time.After(s.g.LastUpdate)
 }
 
@@ -191,7 +191,7 @@ func (s sweep) keepOrphan(o subvolume) error {
 
 // isMoving reports whether an unfinished move of the group leads to an epoch, or to any if that is empty.
 func (s sweep) isMoving(epoch string) bool {
-	return slices.ContainsFunc(s.moves, func(m registry.Move) bool {
+	return slices.ContainsFunc(s.moves, func(m record.Move) bool {
 		return !m.Finished() && m.Group.ID == s.g.ID && m.Group.Epoch == cmp.Or(epoch, m.Group.Epoch)
 	})
 }
@@ -225,7 +225,7 @@ func (s sweep) retire(ctx context.Context, live subvolume) error {
 		live.version, err = s.Disk.Version(live.name)
 	}
 	isSame := func(name string) bool { return parse(name).covers(live) && live.covers(parse(name)) }
-	isKept := func(k registry.KeptData) bool { return k.Machine == s.self && k.Update == nil && isSame(k.Snapshot) }
+	isKept := func(k record.KeptData) bool { return k.Machine == s.self && k.Update == nil && isSame(k.Snapshot) }
 	switch {
 	case err != nil:
 	case slices.ContainsFunc(s.g.Covered, isSame):
@@ -242,7 +242,7 @@ func (s sweep) retire(ctx context.Context, live subvolume) error {
 // checkUnused fails while a unit may write some volumes of live data. The volumes of a destroyed unit are unknown.
 func (k *Keeper) checkUnused(ctx context.Context, live string, volumes []unit.Volume) error {
 	writes := func(v unit.Volume) bool {
-		return !v.ReadOnly && registry.VolumeGroup{Volumes: volumes}.Has(v.Name) && k.Disk.Shows(ctx, live, v) == nil
+		return !v.ReadOnly && record.VolumeGroup{Volumes: volumes}.Has(v.Name) && k.Disk.Shows(ctx, live, v) == nil
 	}
 	states, err := k.Runner.States(ctx)
 	for _, state := range states {
@@ -258,19 +258,19 @@ func (k *Keeper) checkUnused(ctx context.Context, live string, volumes []unit.Vo
 
 // endLoss ends the report of a fail-over whose copy had all writes.
 func (s sweep) endLoss(ctx context.Context, epoch string) error {
-	i := slices.IndexFunc(s.g.Kept, func(k registry.KeptData) bool { return transition.IsAwaitedLoss(k, epoch) })
+	i := slices.IndexFunc(s.g.Kept, func(k record.KeptData) bool { return transition.IsAwaitedLoss(k, epoch) })
 	if i < 0 {
 		return nil
 	}
 	text := fmt.Sprintf("the fail-over of volume %s has lost nothing: %s had sent all writes", cmp.Or(s.g.Kept[i].Volumes...), s.Machine.Name())
 	return errors.Join(
-		s.Registry.RecordEvent(ctx, registry.Event{ID: "whole " + epoch, Time: time.Now(), Kind: registry.EventData, Machine: s.self, MachineName: s.Machine.Name(), Text: text}),
-		s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.NothingLost(g, epoch) }),
+		s.Registry.RecordEvent(ctx, record.Event{ID: "whole " + epoch, Time: time.Now(), Kind: record.EventData, Machine: s.self, MachineName: s.Machine.Name(), Text: text}),
+		s.update(ctx, s.g, func(g *record.VolumeGroup) { transition.NothingLost(g, epoch) }),
 	)
 }
 
 // keep makes kept data of live data, and returns its snapshot. The caller holds the lock.
-func (k *Keeper) keep(ctx context.Context, g registry.VolumeGroup, live string) (string, error) {
+func (k *Keeper) keep(ctx context.Context, g record.VolumeGroup, live string) (string, error) {
 	name, err := k.snapshot(ctx, live, "kept")
 	if err != nil {
 		return "", err
@@ -279,17 +279,17 @@ func (k *Keeper) keep(ctx context.Context, g registry.VolumeGroup, live string) 
 }
 
 // report records kept data. It completes the record of a fail-over, if there is one.
-func (k *Keeper) report(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
+func (k *Keeper) report(ctx context.Context, g record.VolumeGroup, s subvolume) error {
 	kept, err := k.describeKept(fmt.Sprint(s.epoch, "-", s.version), s)
 	if err != nil || transition.HasKept(g, s.name) {
 		return err
 	}
-	return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.Kept(g, s.epoch, kept) })
+	return k.update(ctx, g, func(g *record.VolumeGroup) { transition.Kept(g, s.epoch, kept) })
 }
 
 // describeKept returns the entry for a snapshot of this machine.
-func (k *Keeper) describeKept(name string, s subvolume) (registry.KeptData, error) {
-	kept := registry.KeptData{Name: name, Machine: k.self, Snapshot: s.name, Time: s.time}
+func (k *Keeper) describeKept(name string, s subvolume) (record.KeptData, error) {
+	kept := record.KeptData{Name: name, Machine: k.self, Snapshot: s.name, Time: s.time}
 	volumes, err := k.Disk.Volumes(s.name)
 	for _, v := range volumes {
 		kept.Volumes = append(kept.Volumes, v.Name)
@@ -298,7 +298,7 @@ func (k *Keeper) describeKept(name string, s subvolume) (registry.KeptData, erro
 }
 
 // dropOthers takes the volumes out of live data that have left its group, and keeps them. The caller holds the lock.
-func (k *Keeper) dropOthers(ctx context.Context, g registry.VolumeGroup) error {
+func (k *Keeper) dropOthers(ctx context.Context, g record.VolumeGroup) error {
 	others, err := k.Disk.Volumes(liveOf(g))
 	others = slices.DeleteFunc(others, func(v unit.Volume) bool {
 		return slices.ContainsFunc(g.Volumes, func(o unit.Volume) bool { return o.Name == v.Name })

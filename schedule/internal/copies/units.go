@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,7 +28,7 @@ func (k *Keeper) Accept(ctx context.Context, volumes []unit.Volume) error {
 }
 
 // Arrange implements agent.Pool. A volume of another group first leaves that one.
-func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error {
+func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want record.VolumeGroup) error {
 	return k.locked(ctx, "", func() error { // two units must not both begin their group
 		for _, v := range slices.SortedFunc(slices.Values(want.Volumes), func(a, b unit.Volume) int { return strings.Compare(a.Name, b.Name) }) {
 			if err := k.arrange(ctx, u, v, &want); err != nil {
@@ -38,7 +38,7 @@ func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want registry.VolumeG
 		if want.Copies == 0 || want.ID == "" {
 			return nil
 		}
-		return k.Registry.UpdateVolumeGroup(ctx, want.ID, func(g *registry.VolumeGroup) error {
+		return k.Registry.UpdateVolumeGroup(ctx, want.ID, func(g *record.VolumeGroup) error {
 			transition.RulesChanged(g, k.self, want.GroupRules)
 			return nil
 		})
@@ -46,12 +46,12 @@ func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want registry.VolumeG
 }
 
 // arrange brings one volume into a group, or out of the pool. It sets the ID of a new group.
-func (k *Keeper) arrange(ctx context.Context, u unit.Unit, v unit.Volume, want *registry.VolumeGroup) error {
+func (k *Keeper) arrange(ctx context.Context, u unit.Unit, v unit.Volume, want *record.VolumeGroup) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil {
 		return err
 	}
-	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return g.Machine != k.self })
+	groups = slices.DeleteFunc(groups, func(g record.VolumeGroup) bool { return g.Machine != k.self })
 	isMember := func(name string) bool { return slices.Contains(want.Units, name) }
 	for _, g := range groups {
 		isBegun := slices.Contains(g.Units, u.Name) || want.Auto && g.Auto && slices.ContainsFunc(g.Units, isMember)
@@ -77,8 +77,8 @@ func (k *Keeper) arrange(ctx context.Context, u unit.Unit, v unit.Volume, want *
 }
 
 // adopt copies a volume into the live data. From the write of the record on, that copy counts.
-func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want registry.VolumeGroup) error {
-	return k.current(ctx, want.ID, func(g registry.VolumeGroup) (err error) {
+func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want record.VolumeGroup) error {
+	return k.current(ctx, want.ID, func(g record.VolumeGroup) (err error) {
 		into, next := liveOf(g), g.Epoch
 		if g.Epoch == "" {
 			next = epoch.Name()
@@ -96,7 +96,7 @@ func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want reg
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		return k.Registry.UpdateVolumeGroup(context.WithoutCancel(ctx), want.ID, func(now *registry.VolumeGroup) error {
+		return k.Registry.UpdateVolumeGroup(context.WithoutCancel(ctx), want.ID, func(now *record.VolumeGroup) error {
 			if now.Epoch != g.Epoch {
 				return errMoved
 			}
@@ -109,7 +109,7 @@ func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want reg
 
 // release is the reverse of adopt. The sweep then keeps the files in the pool.
 func (k *Keeper) release(ctx context.Context, id string, v unit.Volume) error {
-	return k.current(ctx, id, func(g registry.VolumeGroup) error {
+	return k.current(ctx, id, func(g record.VolumeGroup) error {
 		records, err := k.Registry.Volumes(ctx)
 		if err == nil {
 			_, err = k.open(ctx, g)
@@ -128,14 +128,14 @@ func (k *Keeper) release(ctx context.Context, id string, v unit.Volume) error {
 		if err != nil {
 			return err
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.VolumeLeft(g, v) })
+		return k.update(ctx, g, func(g *record.VolumeGroup) { transition.VolumeLeft(g, v) })
 	})
 }
 
 // Attach implements agent.Pool.
 func (k *Keeper) Attach(ctx context.Context, live string, v unit.Volume, isAlone bool) (fault, err error) {
 	s := parse(live)
-	attach := func(g registry.VolumeGroup) error {
+	attach := func(g record.VolumeGroup) error {
 		if !isAlone && (g.Epoch != s.epoch || !g.Has(v.Name)) {
 			return errMoved
 		}
@@ -145,7 +145,7 @@ func (k *Keeper) Attach(ctx context.Context, live string, v unit.Volume, isAlone
 		return ctx.Err()
 	}
 	if isAlone {
-		err = k.locked(ctx, s.group, func() error { return attach(registry.VolumeGroup{ID: s.group, Epoch: s.epoch, Machine: k.self}) })
+		err = k.locked(ctx, s.group, func() error { return attach(record.VolumeGroup{ID: s.group, Epoch: s.epoch, Machine: k.self}) })
 	} else {
 		err = k.current(ctx, s.group, attach)
 	}
@@ -173,7 +173,7 @@ func (k *Keeper) withWork(ctx context.Context, id, purpose string, fill, use fun
 // Export writes a volume of a group from a snapshot, so its units may go on.
 func (k *Keeper) Export(ctx context.Context, id, volume string, w io.Writer) error {
 	return k.withWork(ctx, id, epoch.Name(), func(name string) error {
-		return k.current(ctx, id, func(g registry.VolumeGroup) error {
+		return k.current(ctx, id, func(g record.VolumeGroup) error {
 			if _, err := k.open(ctx, g); err != nil {
 				return err
 			}
@@ -184,7 +184,7 @@ func (k *Keeper) Export(ctx context.Context, id, volume string, w io.Writer) err
 
 // Import replaces a volume of a group, and returns the path of the kept data.
 func (k *Keeper) Import(ctx context.Context, id, volume string, r io.Reader) (kept string, err error) {
-	err = k.current(ctx, id, func(g registry.VolumeGroup) error {
+	err = k.current(ctx, id, func(g record.VolumeGroup) error {
 		if _, err := k.open(ctx, g); err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,7 +28,7 @@ const (
 
 // KeepPoints returns nil when each group that a new file of a unit may change has a point from before it. See
 // registry.Update.
-func (k *Keeper) KeepPoints(ctx context.Context, u registry.Unit) error {
+func (k *Keeper) KeepPoints(ctx context.Context, u record.Unit) error {
 	if level, err := k.Registry.Level(ctx); err != nil || level < epoch.PointLevel {
 		return err
 	}
@@ -46,7 +46,7 @@ func (k *Keeper) KeepPoints(ctx context.Context, u registry.Unit) error {
 			}
 			continue
 		}
-		groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return !transition.NeedsPoint(g, u) })
+		groups = slices.DeleteFunc(groups, func(g record.VolumeGroup) bool { return !transition.NeedsPoint(g, u) })
 		if len(groups) == 0 || isPartOfUndo(u, moves) {
 			return nil
 		}
@@ -58,16 +58,16 @@ func (k *Keeper) KeepPoints(ctx context.Context, u registry.Unit) error {
 	}
 }
 
-func isPartOfUndo(u registry.Unit, moves []registry.Move) bool {
-	return slices.ContainsFunc(moves, func(m registry.Move) bool {
+func isPartOfUndo(u record.Unit, moves []record.Move) bool {
+	return slices.ContainsFunc(moves, func(m record.Move) bool {
 		return !m.Finished() && m.Group.Undo != nil && transition.Has(m.Group.Undo.Units, u.Name, u.Hash)
 	})
 }
 
 // askForPoint lets the update go on without a point if the group can get none. The status has a problem for such a
 // group, and the update may be its cure.
-func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u registry.Unit, machines []registry.Machine) error {
-	isUp := slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == g.Machine })
+func (k *Keeper) askForPoint(ctx context.Context, g record.VolumeGroup, u record.Unit, machines []record.Machine) error {
+	isUp := slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == g.Machine })
 	reason := transition.WhyNoSnapshot(g, "its machine", isUp)
 	if reason == "" {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
@@ -80,10 +80,10 @@ func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u regi
 		return err
 	}
 	now := k.Registry.Now()
-	err = k.Registry.RecordEvent(ctx, registry.Event{
+	err = k.Registry.RecordEvent(ctx, record.Event{
 		ID:      "no point " + g.ID + u.Name + u.Hash.String(),
 		Time:    now,
-		Kind:    registry.EventData,
+		Kind:    record.EventData,
 		Unit:    u.Name,
 		Problem: true,
 		Text:    fmt.Sprintf("the update of %s leaves no recovery point of volume %s: %s", u.Name, g.Volumes[0].Name, reason),
@@ -91,7 +91,7 @@ func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u regi
 	if err != nil {
 		return err
 	}
-	return ignoreMove(k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UpdateBegan(g, units, registry.KeptData{Time: now}) }))
+	return ignoreMove(k.update(ctx, g, func(g *record.VolumeGroup) { transition.UpdateBegan(g, units, record.KeptData{Time: now}) }))
 }
 
 // ignoreMove is for the calls that KeepPoints repeats until the record is right.
@@ -104,12 +104,12 @@ func ignoreMove(err error) error {
 
 // takePoint is the part of KeepPoints on the source. It does nothing if the request is outdated.
 func (k *Keeper) takePoint(ctx context.Context, id, name, file string) error {
-	return ignoreMove(k.current(ctx, id, func(g registry.VolumeGroup) error {
+	return ignoreMove(k.current(ctx, id, func(g record.VolumeGroup) error {
 		units, err := k.Registry.Units(ctx)
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == name && transition.NextFile(u).String() == file })
+		i := slices.IndexFunc(units, func(u record.Unit) bool { return u.Name == name && transition.NextFile(u).String() == file })
 		if i < 0 || g.Machine != k.self {
 			return nil
 		}
@@ -119,18 +119,18 @@ func (k *Keeper) takePoint(ctx context.Context, id, name, file string) error {
 			transition.UnitsSeen(&g, units, k.Registry.Now())
 		}
 		if !transition.NeedsPoint(g, next) {
-			return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
+			return k.update(ctx, g, func(g *record.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
 		}
 		point, err := k.snapshotBeforeUpdate(ctx, g)
 		if err != nil {
 			return err
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UpdateBegan(g, units, point) })
+		return k.update(ctx, g, func(g *record.VolumeGroup) { transition.UpdateBegan(g, units, point) })
 	}))
 }
 
 // snapshotBeforeUpdate returns the new point, without its Update. The caller holds the lock.
-func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g registry.VolumeGroup) (point registry.KeptData, _ error) {
+func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g record.VolumeGroup) (point record.KeptData, _ error) {
 	if _, err := k.open(ctx, g); err != nil {
 		return point, err
 	}
@@ -146,7 +146,7 @@ func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g registry.VolumeGrou
 }
 
 // followUnits is the job of a source that keeps registry.VolumeGroup.Version up to date.
-func (k *Keeper) followUnits(ctx context.Context, g registry.VolumeGroup) error {
+func (k *Keeper) followUnits(ctx context.Context, g record.VolumeGroup) error {
 	if level, err := k.level(ctx, g); err != nil || level < epoch.PointLevel {
 		return err
 	}
@@ -155,17 +155,17 @@ func (k *Keeper) followUnits(ctx context.Context, g registry.VolumeGroup) error 
 	if reflect.DeepEqual(cached.Version, g.Version) {
 		return nil
 	}
-	return k.current(ctx, g.ID, func(g registry.VolumeGroup) error {
+	return k.current(ctx, g.ID, func(g record.VolumeGroup) error {
 		units, err := k.Registry.Units(ctx)
 		if err != nil {
 			return err
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
+		return k.update(ctx, g, func(g *record.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
 	})
 }
 
 // level spares a group with a version the question, because the level never falls.
-func (k *Keeper) level(ctx context.Context, g registry.VolumeGroup) (int, error) {
+func (k *Keeper) level(ctx context.Context, g record.VolumeGroup) (int, error) {
 	if len(g.Version) > 0 {
 		return epoch.PointLevel, nil
 	}
@@ -174,7 +174,7 @@ func (k *Keeper) level(ctx context.Context, g registry.VolumeGroup) (int, error)
 
 // addNewVolumes completes the next epoch of an undo. The volumes that have joined the group since the point keep
 // their present files. The units have stopped.
-func (k *Keeper) addNewVolumes(ctx context.Context, m registry.Move) error {
+func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil {
 		return err

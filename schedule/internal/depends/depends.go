@@ -7,7 +7,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -43,7 +43,7 @@ func (o Obstacle) IsFault() bool {
 func (o Obstacle) String() string { return "waits for " + o.Unit + ", which " + string(o.Reason) }
 
 // Lookup returns an awaited unit with the verdict on it. The unit is zero if it does not exist.
-type Lookup func(unit.Dependency) (registry.Unit, registry.Verdict)
+type Lookup func(unit.Dependency) (record.Unit, record.Verdict)
 
 // Check returns the first fault, or else the first obstacle.
 //
@@ -54,7 +54,7 @@ func Check(s unit.ComposeService, lookup Lookup) (first Obstacle) {
 	for i := 0; i < len(all); i++ {
 		d := all[i]
 		other, v := lookup(d)
-		if v.Kind == registry.Finished {
+		if v.Kind == record.Finished {
 			for _, inherited := range other.Profile.Compose.DependsOn {
 				inherited.Optional = true
 				all = distinct.Append(all, inherited)
@@ -72,7 +72,7 @@ func Check(s unit.ComposeService, lookup Lookup) (first Obstacle) {
 	return first
 }
 
-func whyWait(d unit.Dependency, other registry.Unit, v registry.Verdict) Reason {
+func whyWait(d unit.Dependency, other record.Unit, v record.Verdict) Reason {
 	switch {
 	case other.Held, isAboutToChange(other):
 		return Changing
@@ -80,28 +80,28 @@ func whyWait(d unit.Dependency, other registry.Unit, v registry.Verdict) Reason 
 		return whyNotStarted(other, v)
 	case other.Name == "":
 		return Missing
-	case other.DesiredState != registry.Launched:
+	case other.DesiredState != record.Launched:
 		return Stopped
 	case trial.Works(v):
 		return ""
-	case v.Cause == registry.CauseJob:
+	case v.Cause == record.CauseJob:
 		return Running
-	case v.Kind == registry.Starting && other.Profile.Oneshot:
+	case v.Kind == record.Starting && other.Profile.Oneshot:
 		return Running
-	case v.Kind == registry.Starting, v.Cause == registry.CauseHung, other.RollingOut():
+	case v.Kind == record.Starting, v.Cause == record.CauseHung, other.RollingOut():
 		return NotReady
 	}
 	return Broken
 }
 
 // whyNotStarted waits only for a unit that is on its way. A unit that is stopped or fails holds up nothing, as on Docker.
-func whyNotStarted(other registry.Unit, v registry.Verdict) Reason {
+func whyNotStarted(other record.Unit, v record.Verdict) Reason {
 	switch {
-	case other.DesiredState != registry.Launched:
+	case other.DesiredState != record.Launched:
 		return ""
-	case v.Cause == registry.CauseDependency:
+	case v.Cause == record.CauseDependency:
 		return Broken
-	case v.Kind == registry.Starting && v.Cause != registry.CauseFirstCheck:
+	case v.Kind == record.Starting && v.Cause != record.CauseFirstCheck:
 		return NotStarted
 	}
 	return ""
@@ -109,9 +109,9 @@ func whyNotStarted(other registry.Unit, v registry.Verdict) Reason {
 
 // isAboutToChange reports whether the verdict is about a file that a rollout will replace. In a move, the rollout
 // waits for the whole group, so the group must not wait for the rollout.
-func isAboutToChange(u registry.Unit) bool {
+func isAboutToChange(u record.Unit) bool {
 	if !u.RollingOut() || u.Global() || u.Move != nil {
 		return false
 	}
-	return u.Rollout.State == registry.RolloutFailed || u.Hash != u.Rollout.New
+	return u.Rollout.State == record.RolloutFailed || u.Hash != u.Rollout.New
 }

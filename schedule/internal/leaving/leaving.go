@@ -16,7 +16,9 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -104,14 +106,14 @@ func (c *Copies) advance(ctx context.Context) (reasons []string, _ error) {
 }
 
 // pendingHolders returns the machines whose copies a group still needs. They may not be holders yet.
-func (c *Copies) pendingHolders(v view, g registry.VolumeGroup) (pending []string, _ error) {
+func (c *Copies) pendingHolders(v view, g record.VolumeGroup) (pending []string, _ error) {
 	volume := g.Volumes[0].Name
 	source := v.MachineName(g.Machine)
 	switch {
 	case g.Machine == c.Machine && c.AllowFewer: // the data stays behind, and the caller names it
 		return nil, nil
 	case g.Machine == c.Machine:
-		_, obstacle := v.PlanGroupMove(g, registry.MoveVolume, "")
+		_, obstacle := v.PlanGroupMove(g, record.MoveVolume, "")
 		return nil, fmt.Errorf("%w: volume %s has not moved away: %v", ErrFewerCopies, volume, cmp.Or(obstacle, errors.New("timeout")))
 	case !c.stays(v, g.Machine) || g.Fault != "":
 		return nil, fmt.Errorf("volume %s is not safe on %s: %s", volume, source, cmp.Or(g.Fault, "that machine is down or draining"))
@@ -146,13 +148,13 @@ func (c *Copies) pendingHolders(v view, g registry.VolumeGroup) (pending []strin
 }
 
 // isSafe reports whether a copy is current, and has the writes from before the last move of its group.
-func isSafe(g registry.VolumeGroup, h registry.Holder) bool {
+func isSafe(g record.VolumeGroup, h record.Holder) bool {
 	isAfterMove := h.Lacks.IsZero() || epoch.Of(h.Snapshot) == g.Epoch
 	return h.IsCurrent() && isAfterMove
 }
 
 // wanted returns the number of copies that must remain, with the live data.
-func (c *Copies) wanted(v view, g registry.VolumeGroup) (int, error) {
+func (c *Copies) wanted(v view, g record.VolumeGroup) (int, error) {
 	possible := len(c.possibleHolders(v, g))
 	if g.Machine != c.Machine {
 		possible++
@@ -165,7 +167,7 @@ func (c *Copies) wanted(v view, g registry.VolumeGroup) (int, error) {
 
 // possibleHolders returns the machines that stay and can hold a copy: first the holders, and then those that could
 // start the units now.
-func (c *Copies) possibleHolders(v view, g registry.VolumeGroup) []string {
+func (c *Copies) possibleHolders(v view, g record.VolumeGroup) []string {
 	var holders, ready, unready []string
 	for _, id := range v.RankTargets(g) {
 		switch isAllowed, obstacle := v.CheckHolder(g, id); {
@@ -187,14 +189,14 @@ func (c *Copies) stays(v view, id string) bool {
 	return isUp && id != c.Machine && m.State != schedule.Draining
 }
 
-func (c *Copies) addHolders(ctx context.Context, seen registry.VolumeGroup, ids []string) error {
+func (c *Copies) addHolders(ctx context.Context, seen record.VolumeGroup, ids []string) error {
 	if !slices.ContainsFunc(ids, func(id string) bool { return seen.Holder(id) == nil }) {
 		return nil
 	}
-	return c.Registry.UpdateVolumeGroup(ctx, seen.ID, func(g *registry.VolumeGroup) error {
-		transition.HoldersChosen(g, seen, func(registry.Holder) bool { return false }, ids)
+	return c.Registry.UpdateVolumeGroup(ctx, seen.ID, func(g *record.VolumeGroup) error {
+		transition.HoldersChosen(g, seen, func(record.Holder) bool { return false }, ids)
 		// Of two equal holders, the engine keeps the earlier one.
-		if i := slices.IndexFunc(g.Holders, func(h registry.Holder) bool { return h.Machine == c.Machine }); i >= 0 {
+		if i := slices.IndexFunc(g.Holders, func(h record.Holder) bool { return h.Machine == c.Machine }); i >= 0 {
 			g.Holders = slices.Concat(g.Holders[:i], g.Holders[i+1:], g.Holders[i:i+1])
 		}
 		return nil
@@ -203,9 +205,9 @@ func (c *Copies) addHolders(ctx context.Context, seen registry.VolumeGroup, ids 
 
 // view is the cluster at one time.
 type view struct {
-	*registry.Layout
-	machines map[string]registry.Machine // those that are up
-	groups   []registry.VolumeGroup      // see Copies.groups
+	*layout.Layout
+	machines map[string]record.Machine // those that are up
+	groups   []record.VolumeGroup      // see Copies.groups
 }
 
 func (c *Copies) read(ctx context.Context) (view, error) {
@@ -213,7 +215,7 @@ func (c *Copies) read(ctx context.Context) (view, error) {
 	if err != nil {
 		return view{}, err
 	}
-	v := view{Layout: o.Layout, machines: map[string]registry.Machine{}}
+	v := view{Layout: o.Layout, machines: map[string]record.Machine{}}
 	for _, m := range o.Machines {
 		v.machines[m.ID] = m
 	}

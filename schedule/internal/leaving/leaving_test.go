@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -29,19 +30,19 @@ func newCluster(t *testing.T, machines ...string) cluster {
 	t.Cleanup(func() { store.Close() })
 	c := cluster{t, &leaving.Copies{Registry: registry.New(store, registry.Config{}), Machine: "m1"}}
 	for _, id := range machines {
-		m := registry.Machine{ID: id, Facts: map[string]string{"hostname": id, registry.PoolFact: "yes"}}
+		m := record.Machine{ID: id, Facts: map[string]string{"hostname": id, record.PoolFact: "yes"}}
 		_, err := c.Registry.Join(t.Context(), m, id, 24*time.Hour)
 		c.ok(err)
 	}
-	c.update(func(g *registry.VolumeGroup) {
-		*g = registry.VolumeGroup{
+	c.update(func(g *record.VolumeGroup) {
+		*g = record.VolumeGroup{
 			ID:         "rows",
 			Volumes:    []unit.Volume{{Name: "rows"}},
-			GroupRules: registry.GroupRules{Copies: 2},
+			GroupRules: record.GroupRules{Copies: 2},
 			Machine:    "m2",
 			Epoch:      "e",
 			Latest:     snapshot,
-			Holders:    []registry.Holder{{Machine: "m1", Snapshot: snapshot}},
+			Holders:    []record.Holder{{Machine: "m1", Snapshot: snapshot}},
 		}
 	})
 	return c
@@ -54,9 +55,9 @@ func (c cluster) ok(err error) {
 	}
 }
 
-func (c cluster) update(change func(*registry.VolumeGroup)) {
+func (c cluster) update(change func(*record.VolumeGroup)) {
 	c.Helper()
-	c.ok(c.Registry.UpdateVolumeGroup(c.Context(), "rows", func(g *registry.VolumeGroup) error {
+	c.ok(c.Registry.UpdateVolumeGroup(c.Context(), "rows", func(g *record.VolumeGroup) error {
 		change(g)
 		return nil
 	}))
@@ -92,11 +93,11 @@ func TestALeaveWaitsUntilANewCopyIsCurrent(t *testing.T) {
 		after := c.await()
 		c.want(after(time.Hour), "Waiting for the copy of volume rows on m3")
 
-		c.update(func(g *registry.VolumeGroup) { transition.CopyLost(g, "m3", "no space") })
+		c.update(func(g *record.VolumeGroup) { transition.CopyLost(g, "m3", "no space") })
 		c.want(after(time.Hour), "Waiting for the copy of volume rows on m4")
 
-		c.update(func(g *registry.VolumeGroup) {
-			transition.Copied(g, registry.Holder{Machine: "m4", Snapshot: snapshot})
+		c.update(func(g *record.VolumeGroup) {
+			transition.Copied(g, record.Holder{Machine: "m4", Snapshot: snapshot})
 			if last := g.Holders[len(g.Holders)-1].Machine; last != "m1" {
 				t.Errorf("got the last holder %s, want m1, so that the engine drops it", last)
 			}
@@ -108,13 +109,13 @@ func TestALeaveWaitsUntilANewCopyIsCurrent(t *testing.T) {
 func TestACopyFromBeforeTheMoveDoesNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "m1", "m2", "m3")
-		c.update(func(g *registry.VolumeGroup) {
-			g.Holders = append(g.Holders, registry.Holder{Machine: "m3", Snapshot: "rows/snap-d-1-1", Lacks: time.Now()})
+		c.update(func(g *record.VolumeGroup) {
+			g.Holders = append(g.Holders, record.Holder{Machine: "m3", Snapshot: "rows/snap-d-1-1", Lacks: time.Now()})
 		})
 		after := c.await()
 		c.want(after(time.Second), "Waiting for the copy of volume rows on m3")
-		c.update(func(g *registry.VolumeGroup) {
-			transition.Copied(g, registry.Holder{Machine: "m3", Snapshot: snapshot})
+		c.update(func(g *record.VolumeGroup) {
+			transition.Copied(g, record.Holder{Machine: "m3", Snapshot: snapshot})
 		})
 		c.want(after(2*time.Second), "ended: <nil>")
 	})
@@ -125,7 +126,7 @@ func TestACopyThatKeepsFailingEndsTheLeave(t *testing.T) {
 		c := newCluster(t, "m1", "m2", "m3")
 		after := c.await()
 		c.want(after(time.Second), "Waiting")
-		c.update(func(g *registry.VolumeGroup) { transition.CopyLost(g, "m3", "no space") })
+		c.update(func(g *record.VolumeGroup) { transition.CopyLost(g, "m3", "no space") })
 		c.want(after(30*time.Second), "Retrying")
 		c.want(after(time.Minute), "ended: too few copies would remain: the copy of volume rows fails on m3: no space")
 	})

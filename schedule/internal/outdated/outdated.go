@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The values of registry.UnitState.Outdated.
@@ -46,7 +47,7 @@ func (s Source) Outdated(ctx context.Context) (map[string]string, error) { retur
 type Machines map[string]string
 
 // Mark returns a copy of the states with the field Outdated.
-func (m Machines) Mark(states []registry.UnitState) []registry.UnitState {
+func (m Machines) Mark(states []record.UnitState) []record.UnitState {
 	marked := slices.Clone(states)
 	for i, s := range marked {
 		marked[i].Outdated = m[s.Machine]
@@ -56,13 +57,13 @@ func (m Machines) Mark(states []registry.UnitState) []registry.UnitState {
 
 // Judge marks the states of an overview, and lets the registry judge the units again. The services
 // stay as they are, because the balancers still use the stored states.
-func (m Machines) Judge(o registry.Overview) registry.Overview {
+func (m Machines) Judge(o status.Overview) status.Overview {
 	if len(m) == 0 {
 		return o
 	}
 	o.States = m.Mark(o.States)
-	judged := map[string]registry.UnitSummary{}
-	for _, u := range o.Layout.Overview(o.States).Units {
+	judged := map[string]status.UnitSummary{}
+	for _, u := range status.New(o.Layout, o.States).Units {
 		judged[u.Name] = u
 	}
 	o.Units = slices.Clone(o.Units)

@@ -2,7 +2,7 @@
 // the machines look up their tasks there. The package does no I/O.
 package procedure
 
-import "github.com/strakeproject/strake/schedule/registry"
+import "github.com/strakeproject/strake/schedule/record"
 
 // Kind is the procedure of a move. The record does not store it.
 type Kind int
@@ -20,13 +20,13 @@ const (
 )
 
 // KindOf derives the kind from the record.
-func KindOf(m registry.Move) Kind {
+func KindOf(m record.Move) Kind {
 	switch {
 	case m.Group.Dir != "":
 		return Extract
-	case m.Cause == registry.MoveRestore:
+	case m.Cause == record.MoveRestore:
 		return Restore
-	case m.Cause == registry.MoveFailover:
+	case m.Cause == record.MoveFailover:
 		return Failover
 	case m.Group.Back != "":
 		return WayBack
@@ -68,20 +68,20 @@ func (t Task) Stops() bool { return t == StopSource || t == StopTarget }
 type Step struct {
 	Task Task
 	// Next follows a success, and Failed a failure.
-	Next   registry.MovePhase
-	Failed registry.MovePhase
+	Next   record.MovePhase
+	Failed record.MovePhase
 }
 
 const (
-	preparing   = registry.MovePreparing
-	overlapping = registry.MoveOverlapping
-	stopping    = registry.MoveStopping
-	copying     = registry.MoveCopying
-	starting    = registry.MoveStarting
-	returning   = registry.MoveReturning
-	restoring   = registry.MoveRestoring
-	complete    = registry.MoveComplete
-	failed      = registry.MoveFailed
+	preparing   = record.MovePreparing
+	overlapping = record.MoveOverlapping
+	stopping    = record.MoveStopping
+	copying     = record.MoveCopying
+	starting    = record.MoveStarting
+	returning   = record.MoveReturning
+	restoring   = record.MoveRestoring
+	complete    = record.MoveComplete
+	failed      = record.MoveFailed
 )
 
 // steps begins after the phases "requested" and "pending", which are equal for all kinds. Until the phase "copying"
@@ -89,7 +89,7 @@ const (
 //
 // A move with data never returns, because the units may have written to the new copy. A CopyPool that has failed in
 // "starting" becomes a WayBack instead, if both machines are up. A WayBack always ends as a failed move.
-var steps = [...]map[registry.MovePhase]Step{
+var steps = [...]map[record.MovePhase]Step{
 	Plain: {
 		preparing: {Prepare, stopping, failed},
 		stopping:  {StopSource, starting, failed},
@@ -145,4 +145,4 @@ var steps = [...]map[registry.MovePhase]Step{
 }
 
 // StepOf returns the present step of a move. The result is the zero value before "preparing", and after the end.
-func StepOf(m registry.Move) Step { return steps[KindOf(m)][m.Phase] }
+func StepOf(m record.Move) Step { return steps[KindOf(m)][m.Phase] }

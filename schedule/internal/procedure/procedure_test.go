@@ -4,32 +4,32 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/internal/procedure"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // examples returns a move of each kind, in its first phase with a step.
-func examples() map[procedure.Kind]registry.Move {
-	move := func(cause registry.MoveCause, g registry.GroupMove) registry.Move {
-		return registry.Move{Cause: cause, Phase: registry.MovePreparing, Volumes: []unit.Volume{{Name: "rows"}}, Group: g}
+func examples() map[procedure.Kind]record.Move {
+	move := func(cause record.MoveCause, g record.GroupMove) record.Move {
+		return record.Move{Cause: cause, Phase: record.MovePreparing, Volumes: []unit.Volume{{Name: "rows"}}, Group: g}
 	}
-	back := move(registry.MoveDrain, registry.GroupMove{ID: "g", Back: "it has failed"})
-	back.Phase = registry.MoveStopping
-	return map[procedure.Kind]registry.Move{
-		procedure.Plain:      {Cause: registry.MoveDrain, Phase: registry.MovePreparing},
-		procedure.StartFirst: {Cause: registry.MoveRollout, Phase: registry.MovePreparing, StartFirst: true},
-		procedure.CopyFiles:  move(registry.MoveVolume, registry.GroupMove{}),
-		procedure.CopyPool:   move(registry.MoveDrain, registry.GroupMove{ID: "g"}),
+	back := move(record.MoveDrain, record.GroupMove{ID: "g", Back: "it has failed"})
+	back.Phase = record.MoveStopping
+	return map[procedure.Kind]record.Move{
+		procedure.Plain:      {Cause: record.MoveDrain, Phase: record.MovePreparing},
+		procedure.StartFirst: {Cause: record.MoveRollout, Phase: record.MovePreparing, StartFirst: true},
+		procedure.CopyFiles:  move(record.MoveVolume, record.GroupMove{}),
+		procedure.CopyPool:   move(record.MoveDrain, record.GroupMove{ID: "g"}),
 		procedure.WayBack:    back,
-		procedure.Failover:   move(registry.MoveFailover, registry.GroupMove{ID: "g"}),
-		procedure.Restore:    move(registry.MoveRestore, registry.GroupMove{ID: "g"}),
-		procedure.Extract:    move(registry.MoveRestore, registry.GroupMove{ID: "g", RestoreOptions: registry.RestoreOptions{Dir: "/old"}}),
+		procedure.Failover:   move(record.MoveFailover, record.GroupMove{ID: "g"}),
+		procedure.Restore:    move(record.MoveRestore, record.GroupMove{ID: "g"}),
+		procedure.Extract:    move(record.MoveRestore, record.GroupMove{ID: "g", RestoreOptions: record.RestoreOptions{Dir: "/old"}}),
 	}
 }
 
 func TestEachWayThroughAMoveEndsAndHasItsActors(t *testing.T) {
-	var walk func(m registry.Move, depth int)
-	walk = func(m registry.Move, depth int) {
+	var walk func(m record.Move, depth int)
+	walk = func(m record.Move, depth int) {
 		if m.Finished() {
 			return
 		}
@@ -47,11 +47,11 @@ func TestEachWayThroughAMoveEndsAndHasItsActors(t *testing.T) {
 		if m.Actor() != actor {
 			t.Errorf("kind %d in %s: got the actor %q, want %q", procedure.KindOf(m), m.Phase, m.Actor(), actor)
 		}
-		leavesNewData := m.Volumes != nil && m.Phase == registry.MoveStarting && step.Failed != registry.MoveFailed
+		leavesNewData := m.Volumes != nil && m.Phase == record.MoveStarting && step.Failed != record.MoveFailed
 		if leavesNewData {
 			t.Errorf("kind %d goes back to its old data in %s", procedure.KindOf(m), step.Failed)
 		}
-		for _, m.Phase = range []registry.MovePhase{step.Next, step.Failed} {
+		for _, m.Phase = range []record.MovePhase{step.Next, step.Failed} {
 			walk(m, depth+1)
 		}
 	}

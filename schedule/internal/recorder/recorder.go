@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -28,7 +29,7 @@ type Recorder struct {
 	wake chan struct{} // capacity 1
 
 	mu    sync.Mutex
-	queue []registry.Event // guarded by mu
+	queue []record.Event // guarded by mu
 }
 
 // New returns a Recorder. It keeps the events until Run writes them.
@@ -37,7 +38,7 @@ func New(reg *registry.Registry, log *slog.Logger) *Recorder {
 }
 
 // Add queues an event without blocking. A zero Time means now.
-func (r *Recorder) Add(e registry.Event) {
+func (r *Recorder) Add(e record.Event) {
 	e.Time, e.ID = cmp.Or(e.Time, time.Now()), cmp.Or(e.ID, rand.Text()) // the ID makes a retry safe
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/session"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -44,7 +45,7 @@ func connect(t *testing.T) (*api.Client, *registry.Registry) {
 	t.Cleanup(func() { store.Close() })
 	reg := registry.New(store, registry.Config{})
 	file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n"))
-	if err := reg.CreateUnit(t.Context(), "a.service", file, registry.Inactive); err != nil {
+	if err := reg.CreateUnit(t.Context(), "a.service", file, record.Inactive); err != nil {
 		t.Fatal(err)
 	}
 	var next api.Executor = host{}

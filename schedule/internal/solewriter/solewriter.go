@@ -6,18 +6,19 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Volume returns a network volume that a unit writes, and that none of its replicas among the other units writes.
 // It returns "" if there is none, and for a unit that is global, runs only once, or has its own value of AtMostOnce=.
-func Volume(u registry.Unit, others []registry.Unit) string {
+func Volume(u record.Unit, others []record.Unit) string {
 	if u.Profile.NetworkVolumes == nil || u.Global() || u.Options.Once || u.File.Value("X-Fleet", "AtMostOnce") != "" {
 		return ""
 	}
 	for _, volume := range u.Profile.NetworkVolumes {
-		isShared := slices.ContainsFunc(others, func(other registry.Unit) bool {
+		isShared := slices.ContainsFunc(others, func(other record.Unit) bool {
 			return slices.Contains(other.Profile.NetworkVolumes, volume) && isReplica(other, u)
 		})
 		if !isShared {
@@ -29,10 +30,10 @@ func Volume(u registry.Unit, others []registry.Unit) string {
 
 // Findings names the sole writers that lack a lease. A plan gives none to an instance of a template, and an upgrade
 // changes no stored unit.
-func Findings(units []registry.UnitSummary) (all []registry.Notice) {
-	var writers []registry.Unit
+func Findings(units []status.UnitSummary) (all []record.Notice) {
+	var writers []record.Unit
 	for _, u := range units {
-		if u.Profile.NetworkVolumes != nil && u.DesiredState != registry.Inactive && !u.Profile.Compose.OneOff {
+		if u.Profile.NetworkVolumes != nil && u.DesiredState != record.Inactive && !u.Profile.Compose.OneOff {
 			writers = append(writers, u.Unit)
 		}
 	}
@@ -45,7 +46,7 @@ func Findings(units []registry.UnitSummary) (all []registry.Notice) {
 		if unit.Name(u.Name).Instance() != "" {
 			advice = "Set AtMostOnce=yes. If two copies may write at once, set AtMostOnce=no."
 		}
-		all = append(all, registry.Notice{
+		all = append(all, record.Notice{
 			Code:    code.LeaseMissing,
 			Subject: u.Name,
 			Text:    u.Name + " writes the network volume " + volume + ", and would run twice if its machine were cut off",
@@ -56,7 +57,7 @@ func Findings(units []registry.UnitSummary) (all []registry.Notice) {
 }
 
 // isReplica reports whether the other unit is a further instance of u. The first replica of a Compose service has no "@".
-func isReplica(other, u registry.Unit) bool {
+func isReplica(other, u record.Unit) bool {
 	a, b := unit.Name(other.Name), unit.Name(u.Name)
-	return a != b && a.Prefix() == b.Prefix() && a.Suffix() == b.Suffix() && other.DesiredState != registry.Inactive
+	return a != b && a.Prefix() == b.Prefix() && a.Suffix() == b.Suffix() && other.DesiredState != record.Inactive
 }

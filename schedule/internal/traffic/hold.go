@@ -6,15 +6,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Cluster is the part of a registry.Cache that Holds reads.
 type Cluster interface {
-	Units() []registry.Unit
-	States(unit string) []registry.UnitState
-	Moves() []registry.Move
+	Units() []record.Unit
+	States(unit string) []record.UnitState
+	Moves() []record.Move
 }
 
 const (
@@ -105,7 +105,7 @@ func (h *Holds) Confirm(f unit.Frontend) {
 }
 
 // Update takes the present services of a cluster, as the machine self sees them.
-func (h *Holds) Update(now time.Time, self string, services []registry.Service, c Cluster, hasStore bool) {
+func (h *Holds) Update(now time.Time, self string, services []record.Service, c Cluster, hasStore bool) {
 	next := map[unit.Frontend]site{}
 	v := &view{Cluster: c, now: now, hasStore: hasStore}
 	for _, service := range services {
@@ -143,8 +143,8 @@ func (h *Holds) Update(now time.Time, self string, services []registry.Service, 
 }
 
 // withBackend decides on a site that has a healthy instance.
-func (v *view) withBackend(service registry.Service, last site) (s site) {
-	var awaited []registry.Unit
+func (v *view) withBackend(service record.Service, last site) (s site) {
+	var awaited []record.Unit
 	for _, u := range v.unitsBehind(service) {
 		switch {
 		case v.isAvailable(u):
@@ -169,7 +169,7 @@ func (v *view) withBackend(service registry.Service, last site) (s site) {
 }
 
 // continueHold returns the hold of a site that lacks some units.
-func (v *view) continueHold(h hold, lacking []registry.Unit) hold {
+func (v *view) continueHold(h hold, lacking []record.Unit) hold {
 	h.isUnconfirmed = false
 	beginsRollback := !h.isOn() && slices.ContainsFunc(lacking, v.isRolledBack)
 	isPlanned := beginsRollback || slices.ContainsFunc(lacking, v.isReplaced)

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,9 +24,9 @@ type Listener struct {
 // The machine listens at the addresses. The function inspect is slow, so it is called only for a public port with the
 // number of a database. It also gets the public address.
 func PublicDatabases(
-	machine registry.Machine, units []registry.Unit, addresses []netip.AddrPort, inspect func(at netip.AddrPort, public netip.Addr) Listener,
+	machine record.Machine, units []record.Unit, addresses []netip.AddrPort, inspect func(at netip.AddrPort, public netip.Addr) Listener,
 ) map[string]PublicPorts {
-	machines := []registry.Machine{machine}
+	machines := []record.Machine{machine}
 	publishers := map[uint16]string{} // by the port on the machine
 	for _, u := range units {
 		for _, p := range (unit.Unit{Name: u.Name, File: u.File}).CommandPorts() {
@@ -58,7 +58,7 @@ func PublicDatabases(
 }
 
 // unitOf returns "" for a listener that is closed to strangers, belongs to no unit, or is in the file of its unit.
-func unitOf(l Listener, port unit.ContainerPort, units []registry.Unit, machines []registry.Machine) string {
+func unitOf(l Listener, port unit.ContainerPort, units []record.Unit, machines []record.Machine) string {
 	isSame := func(p unit.ContainerPort) bool { return p.OnMachine() == port.OnMachine() }
 	for _, u := range units {
 		isOwner := u.Profile.Service == l.Service
@@ -73,7 +73,7 @@ func unitOf(l Listener, port unit.ContainerPort, units []registry.Unit, machines
 }
 
 // ListenerAdvice returns the step that closes a port of PublicDatabases.
-func ListenerAdvice(u registry.Unit) string {
+func ListenerAdvice(u record.Unit) string {
 	switch {
 	case u.Profile.Compose.IsSet():
 		return "Remove network_mode: host, let the program listen only on 127.0.0.1 or a private address, or close the port with a firewall."

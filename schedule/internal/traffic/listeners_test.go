@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -48,7 +48,7 @@ func TestADatabaseOfAUnitIsNamedIfItListensOnAPublicAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		u, err := registry.Unit{Name: name}.WithFile(file)
+		u, err := record.Unit{Name: name}.WithFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,10 +56,10 @@ func TestADatabaseOfAUnitIsNamedIfItListensOnAPublicAddress(t *testing.T) {
 		for _, text := range strings.Fields(c.listens) {
 			addresses = append(addresses, netip.MustParseAddrPort(text))
 		}
-		machine := registry.Machine{PublicIP: netip.MustParseAddr(c.machine)}
+		machine := record.Machine{PublicIP: netip.MustParseAddr(c.machine)}
 		inspect := func(netip.AddrPort, netip.Addr) traffic.Listener { return c.listener }
 		got := ""
-		if p, isPublic := traffic.PublicDatabases(machine, []registry.Unit{u}, addresses, inspect)[name]; isPublic {
+		if p, isPublic := traffic.PublicDatabases(machine, []record.Unit{u}, addresses, inspect)[name]; isPublic {
 			got = fmt.Sprint(p, " on ", p.Addr)
 		}
 		if got != c.want {

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -26,7 +26,7 @@ type PublicPorts struct {
 
 // PublicPortsOf returns the ports of a unit that the Internet reaches if the unit runs on one of the machines.
 // It leaves out the PrivatePorts of the unit if areKept is true.
-func PublicPortsOf(u registry.Unit, machines []registry.Machine, areKept bool) (p PublicPorts) {
+func PublicPortsOf(u record.Unit, machines []record.Machine, areKept bool) (p PublicPorts) {
 	for _, port := range u.Profile.Ports {
 		isKept := areKept && slices.Contains(u.Options.PrivatePorts, port)
 		if addr := publicAddrOf(port, machines); addr.IsValid() && !isKept {
@@ -44,7 +44,7 @@ func (p *PublicPorts) add(port unit.ContainerPort, addr netip.Addr) {
 }
 
 // publicAddrOf returns the public address at which one of the machines would have a port, or the zero value.
-func publicAddrOf(port unit.ContainerPort, machines []registry.Machine) netip.Addr {
+func publicAddrOf(port unit.ContainerPort, machines []record.Machine) netip.Addr {
 	switch addr := port.Published.Addr(); {
 	case addr.IsUnspecified():
 		return publicAddr(machines)
@@ -55,11 +55,11 @@ func publicAddrOf(port unit.ContainerPort, machines []registry.Machine) netip.Ad
 }
 
 // HasPublic reports whether one of the machines has a public address.
-func HasPublic(machines []registry.Machine) bool { return publicAddr(machines).IsValid() }
+func HasPublic(machines []record.Machine) bool { return publicAddr(machines).IsValid() }
 
 // Clients returns the networks from which a machine accepts the connections of a service, or nil for all. On a
 // machine with a public address, an inner port admits the machines and all private addresses.
-func (t Table) Clients(s registry.Service, machine string) (all []netip.Prefix) {
+func (t Table) Clients(s record.Service, machine string) (all []netip.Prefix) {
 	isPublic := slices.ContainsFunc(t.Machines, func(m Machine) bool { return m.ID == machine && m.Public.IsValid() })
 	if !s.Inner || !isPublic || s.AllowFrom != nil {
 		return s.AllowFrom
@@ -81,7 +81,7 @@ var privateNetworks = []netip.Prefix{
 	netip.MustParsePrefix("192.168.0.0/16"),
 }
 
-func publicAddr(machines []registry.Machine) netip.Addr {
+func publicAddr(machines []record.Machine) netip.Addr {
 	for _, m := range machines {
 		if sockets.IsPublic(m.PublicIP) {
 			return m.PublicIP
@@ -114,7 +114,7 @@ func (p PublicPorts) String() string {
 }
 
 // PrivateAdvice returns the step that makes a port of a unit private.
-func PrivateAdvice(u registry.Unit) string {
+func PrivateAdvice(u record.Unit) string {
 	if u.Profile.Compose.IsSet() {
 		return "if only the cluster needs it, move it from ports to expose"
 	}

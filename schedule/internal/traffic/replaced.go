@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -15,18 +15,18 @@ type view struct {
 	now      time.Time
 	hasStore bool
 
-	launched map[string][]registry.Unit // by prefix; nil until the first use
-	rollouts []registry.Unit            // the units with the record of a rollout
+	launched map[string][]record.Unit // by prefix; nil until the first use
+	rollouts []record.Unit            // the units with the record of a rollout
 }
 
 // unitsOf returns a launched unit, or the launched instances of a template.
-func (v *view) unitsOf(prefix string) []registry.Unit {
+func (v *view) unitsOf(prefix string) []record.Unit {
 	if v.launched != nil {
 		return v.launched[prefix]
 	}
-	v.launched = map[string][]registry.Unit{}
+	v.launched = map[string][]record.Unit{}
 	for _, u := range v.Units() {
-		if u.DesiredState == registry.Launched {
+		if u.DesiredState == record.Launched {
 			v.launched[prefixOf(u.Name)] = append(v.launched[prefixOf(u.Name)], u)
 		}
 		if u.Rollout != nil {
@@ -38,7 +38,7 @@ func (v *view) unitsOf(prefix string) []registry.Unit {
 
 func prefixOf(name string) string { return unit.Name(name).Prefix() }
 
-func namesOf(units []registry.Unit) (names []string) {
+func namesOf(units []record.Unit) (names []string) {
 	for _, u := range units {
 		names = append(names, u.Name)
 	}
@@ -47,7 +47,7 @@ func namesOf(units []registry.Unit) (names []string) {
 
 // unitsBehind returns the Compose services that a site depends on, directly or not, without jobs. A unit with
 // Requires= needs no such list: it stops with the other unit.
-func (v *view) unitsBehind(s registry.Service) (all []registry.Unit) {
+func (v *view) unitsBehind(s record.Service) (all []record.Unit) {
 	prefixes := []string{s.Owner}
 	for i := 0; i < len(prefixes); i++ {
 		for _, u := range v.unitsOf(prefixes[i]) {
@@ -64,89 +64,89 @@ func (v *view) unitsBehind(s registry.Service) (all []registry.Unit) {
 	return all
 }
 
-func (v *view) hasHealthyBackend(s registry.Service) bool {
-	return slices.ContainsFunc(s.Backends, func(b registry.Backend) bool {
-		return slices.ContainsFunc(v.States(b.Unit), func(state registry.UnitState) bool {
-			isHealthy := state.Run.Serving == registry.ServingReady || state.Run.Serving == registry.ServingTrial
+func (v *view) hasHealthyBackend(s record.Service) bool {
+	return slices.ContainsFunc(s.Backends, func(b record.Backend) bool {
+		return slices.ContainsFunc(v.States(b.Unit), func(state record.UnitState) bool {
+			isHealthy := state.Run.Serving == record.ServingReady || state.Run.Serving == record.ServingTrial
 			return isHealthy && state.Machine == b.Machine
 		})
 	})
 }
 
 // isAvailable reports whether a unit or another instance of it works, and is not about to stop.
-func (v *view) isAvailable(u registry.Unit) bool {
-	return slices.ContainsFunc(v.unitsOf(prefixOf(u.Name)), func(instance registry.Unit) bool {
+func (v *view) isAvailable(u record.Unit) bool {
+	return slices.ContainsFunc(v.unitsOf(prefixOf(u.Name)), func(instance record.Unit) bool {
 		if instance.Move != nil && instance.Move.StartFirst { // one of its two copies works
 			return true
 		}
-		return slices.ContainsFunc(v.States(instance.Name), func(s registry.UnitState) bool {
-			return registry.Judge(instance, s, "").Kind == registry.Working && !isAboutToStop(instance, s)
+		return slices.ContainsFunc(v.States(instance.Name), func(s record.UnitState) bool {
+			return record.Judge(instance, s, "").Kind == record.Working && !isAboutToStop(instance, s)
 		})
 	})
 }
 
-func isAboutToStop(u registry.Unit, s registry.UnitState) bool {
-	isUpdating := u.Rollout != nil && u.Rollout.State == registry.RolloutUpdating && !u.Global()
+func isAboutToStop(u record.Unit, s record.UnitState) bool {
+	isUpdating := u.Rollout != nil && u.Rollout.State == record.RolloutUpdating && !u.Global()
 	hasOldFile := isUpdating && s.State.Hash != u.Rollout.New
 	return hasOldFile || hasFailedFile(u, s)
 }
 
-func hasFailedFile(u registry.Unit, s registry.UnitState) bool {
+func hasFailedFile(u record.Unit, s record.UnitState) bool {
 	r := u.Rollout
-	if r == nil || r.State != registry.RolloutFailed {
+	if r == nil || r.State != record.RolloutFailed {
 		return false
 	}
 	return r.New != r.Old && s.State.Hash == r.New
 }
 
 // rolloutsAround returns the units whose last rollout concerns a unit: itself, and those that may take it down.
-func (v *view) rolloutsAround(u registry.Unit) []registry.Unit {
-	return slices.DeleteFunc(slices.Clone(v.rollouts), func(other registry.Unit) bool {
+func (v *view) rolloutsAround(u record.Unit) []record.Unit {
+	return slices.DeleteFunc(slices.Clone(v.rollouts), func(other record.Unit) bool {
 		return other.Name != u.Name && !slices.Contains(other.Rollout.Keeps, u.Name)
 	})
 }
 
 // isReplaced reports whether a rollout or a move that concerns a unit is under way.
-func (v *view) isReplaced(u registry.Unit) bool {
-	hasBegun := func(other registry.Unit) bool {
-		return other.RollingOut() && other.Rollout.State != registry.RolloutPending
+func (v *view) isReplaced(u record.Unit) bool {
+	hasBegun := func(other record.Unit) bool {
+		return other.RollingOut() && other.Rollout.State != record.RolloutPending
 	}
-	isMoved := func(m registry.Move) bool { return stops(m, u.Name) }
+	isMoved := func(m record.Move) bool { return stops(m, u.Name) }
 	return slices.ContainsFunc(v.rolloutsAround(u), hasBegun) || slices.ContainsFunc(v.Moves(), isMoved)
 }
 
 // isRolledBack reports whether a unit is about to stop, and a rollout that concerned it has failed.
-func (v *view) isRolledBack(u registry.Unit) bool {
-	isLeaving := func(s registry.UnitState) bool {
-		return s.Run.Serving == registry.ServingWithdrawn || hasFailedFile(u, s)
+func (v *view) isRolledBack(u record.Unit) bool {
+	isLeaving := func(s record.UnitState) bool {
+		return s.Run.Serving == record.ServingWithdrawn || hasFailedFile(u, s)
 	}
-	hasFailed := func(other registry.Unit) bool { return other.Rollout.State == registry.RolloutFailed }
+	hasFailed := func(other record.Unit) bool { return other.Rollout.State == record.RolloutFailed }
 	return slices.ContainsFunc(v.States(u.Name), isLeaving) && slices.ContainsFunc(v.rolloutsAround(u), hasFailed)
 }
 
 // stops reports whether a move has a unit down that has worked before.
-func stops(m registry.Move, name string) bool {
+func stops(m record.Move, name string) bool {
 	isKept := slices.Contains(m.Keeps, name)
-	isMoved := slices.Contains(m.Units, name) && m.Cause != registry.MoveHeal
+	isMoved := slices.Contains(m.Units, name) && m.Cause != record.MoveHeal
 	isConcerned := isKept || isMoved
-	if !isConcerned || m.Cause == registry.MoveFailover {
+	if !isConcerned || m.Cause == record.MoveFailover {
 		return false
 	}
 	switch m.Phase {
-	case registry.MoveStopping, registry.MoveCopying, registry.MoveStarting, registry.MoveReturning, registry.MoveRestoring:
+	case record.MoveStopping, record.MoveCopying, record.MoveStarting, record.MoveReturning, record.MoveRestoring:
 		return true
 	}
 	return false
 }
 
 // mayReturn reports whether a unit is on its way. A server that has just started fails its first checks.
-func (v *view) mayReturn(u registry.Unit) bool {
+func (v *view) mayReturn(u record.Unit) bool {
 	states := v.States(u.Name)
 	if states == nil {
 		return cmp.Or(u.Machine, u.Leaving) != "" || u.Global()
 	}
-	return slices.ContainsFunc(states, func(s registry.UnitState) bool {
-		kind := registry.Judge(u, s, "").Kind
-		return kind != registry.Failing && kind != registry.Stopped
+	return slices.ContainsFunc(states, func(s record.UnitState) bool {
+		kind := record.Judge(u, s, "").Kind
+		return kind != record.Failing && kind != record.Stopped
 	})
 }

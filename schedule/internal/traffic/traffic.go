@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -20,8 +20,8 @@ const SubnetsFact = "subnets"
 
 // Table is all that a machine needs to carry traffic without the store. Later versions read its JSON.
 type Table struct {
-	Services []registry.Service `json:"services,omitempty"`
-	Machines []Machine          `json:"machines,omitempty"` // sorted by ID
+	Services []record.Service `json:"services,omitempty"`
+	Machines []Machine        `json:"machines,omitempty"` // sorted by ID
 	// RealPorts are the ports without an address on which the proxy of this machine listens itself. They are the
 	// only part that differs between machines.
 	RealPorts []RealPort `json:"realPorts,omitempty"`
@@ -44,8 +44,8 @@ func (t Table) RealPort(port uint16) (RealPort, bool) {
 }
 
 // Backends returns the backends to which the kernel of a machine sends the connections of the port: its own, or none.
-func (p RealPort) Backends(s registry.Service, machine string) []registry.Backend {
-	return slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !p.Translated || b.Machine != machine })
+func (p RealPort) Backends(s record.Service, machine string) []record.Backend {
+	return slices.DeleteFunc(slices.Clone(s.Backends), func(b record.Backend) bool { return !p.Translated || b.Machine != machine })
 }
 
 // Machine is a machine that may hold addresses.
@@ -64,14 +64,14 @@ type Machine struct {
 }
 
 // New returns the table of a cluster. It keeps the given earlier machines as gone ones.
-func New(services []registry.Service, machines []registry.Machine, earlier []Machine) (t Table) {
-	t.Services = slices.DeleteFunc(slices.Clone(services), func(s registry.Service) bool { return s.Conflict != "" })
+func New(services []record.Service, machines []record.Machine, earlier []Machine) (t Table) {
+	t.Services = slices.DeleteFunc(slices.Clone(services), func(s record.Service) bool { return s.Conflict != "" })
 	if len(t.Services) == 0 {
 		return Table{}
 	}
 	t.Machines = Of(machines...).Machines
 	for _, m := range earlier {
-		if m.Gone = true; !slices.ContainsFunc(machines, func(now registry.Machine) bool { return now.ID == m.ID }) {
+		if m.Gone = true; !slices.ContainsFunc(machines, func(now record.Machine) bool { return now.ID == m.ID }) {
 			t.Machines = append(t.Machines, m)
 		}
 	}
@@ -80,10 +80,10 @@ func New(services []registry.Service, machines []registry.Machine, earlier []Mac
 }
 
 // Of returns a table with machines and no services.
-func Of(machines ...registry.Machine) (t Table) {
+func Of(machines ...record.Machine) (t Table) {
 	for _, m := range machines {
-		next := Machine{ID: m.ID, State: m.State, Unfit: len(m.Conditions) > 0, CannotServe: m.Conditions[registry.CannotServe] != ""}
-		next.Public = publicAddr([]registry.Machine{m})
+		next := Machine{ID: m.ID, State: m.State, Unfit: len(m.Conditions) > 0, CannotServe: m.Conditions[record.CannotServe] != ""}
+		next.Public = publicAddr([]record.Machine{m})
 		for text := range strings.SplitSeq(m.Facts[SubnetsFact], ",") {
 			if link, err := netip.ParsePrefix(text); err == nil {
 				next.Links = append(next.Links, link)
@@ -116,9 +116,9 @@ func (t Table) DrainTimeout(addr netip.Addr) (d time.Duration) {
 
 // Backends returns the backends to which a machine sends new connections. For a global unit that is its
 // own copy, if it has a willing one.
-func Backends(s registry.Service, machine string) []registry.Backend {
-	all := slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return b.Standby })
-	if i := slices.IndexFunc(all, func(b registry.Backend) bool { return b.Machine == machine }); s.Global && s.Host == "" && i >= 0 {
+func Backends(s record.Service, machine string) []record.Backend {
+	all := slices.DeleteFunc(slices.Clone(s.Backends), func(b record.Backend) bool { return b.Standby })
+	if i := slices.IndexFunc(all, func(b record.Backend) bool { return b.Machine == machine }); s.Global && s.Host == "" && i >= 0 {
 		return all[i : i+1]
 	}
 	return all
@@ -128,7 +128,7 @@ func Backends(s registry.Service, machine string) []registry.Backend {
 // It is false for a copy that has left the table, as after a destroy: other instances may have its clients.
 func (t Table) IsOnlyBackend(name, machine string, routes []unit.Route) bool {
 	for _, route := range routes {
-		i := slices.IndexFunc(t.Services, func(s registry.Service) bool { return s.Frontend == route.Frontend })
+		i := slices.IndexFunc(t.Services, func(s record.Service) bool { return s.Frontend == route.Frontend })
 		if i < 0 || len(t.Services[i].Backends) != 1 {
 			return false
 		}
@@ -165,7 +165,7 @@ func (t Table) Candidates(addr netip.Addr) (all []Candidate) {
 		c := Candidate{Machine: m, Addr: m.Links[i].Addr(), Fit: !m.Gone && m.State != schedule.Draining, isRemote: true, lot: string(lot[:])}
 		for _, s := range t.Services {
 			if s.Addr == addr {
-				isLocal := slices.ContainsFunc(Backends(s, m.ID), func(b registry.Backend) bool { return b.Machine == m.ID })
+				isLocal := slices.ContainsFunc(Backends(s, m.ID), func(b record.Backend) bool { return b.Machine == m.ID })
 				c.Fit, c.isRemote = c.Fit && (isLocal || !s.Global), c.isRemote && !isLocal
 			}
 		}
@@ -187,13 +187,13 @@ func (c Candidate) handicap() (n int) {
 }
 
 // HasSubnet reports whether one of the machines could hold an address.
-func HasSubnet(machines []registry.Machine, addr netip.Addr) bool {
+func HasSubnet(machines []record.Machine, addr netip.Addr) bool {
 	return len(Of(machines...).Candidates(addr)) > 0
 }
 
 // Reach returns the address of a backend for the clients of a floating address. A DNAT cannot change the
 // family, so for the other family it uses the own address of the backend's machine.
-func (t Table) Reach(b registry.Backend, addr netip.Addr) netip.AddrPort {
+func (t Table) Reach(b record.Backend, addr netip.Addr) netip.AddrPort {
 	i := slices.IndexFunc(t.Machines, func(m Machine) bool { return m.ID == b.Machine })
 	if i < 0 || !addr.IsValid() || addr.Is4() == b.Addr.Addr().Is4() {
 		return b.Addr

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -30,7 +30,7 @@ var errBusy = errors.New("its machine is receiving another volume; try again lat
 type recorded struct {
 	unit.Volume
 	epoch   string
-	records []registry.Volume // of the volume, and of its parts
+	records []record.Volume // of the volume, and of its parts
 	// Writers are running. Users are running or about to, and include the readers.
 	writers, users []string
 	isRunning      bool // true if one of the users is
@@ -64,14 +64,14 @@ func (c *Copier) find(ctx context.Context, name string) (v recorded, _ error) {
 	if v.Name == "" {
 		return v, errors.New("this machine has no record of it, see: fleetctl volume list")
 	}
-	if i := slices.IndexFunc(o.Moves, func(m registry.Move) bool { return !m.Finished() && m.Carries(name) }); i >= 0 {
+	if i := slices.IndexFunc(o.Moves, func(m record.Move) bool { return !m.Finished() && m.Carries(name) }); i >= 0 {
 		return v, errors.New("wait for the " + o.Moves[i].Describe(o.MachineName))
 	}
 	for _, u := range o.Units {
 		mounts := slices.DeleteFunc(slices.Clone(u.Profile.Volumes), func(m unit.Volume) bool { return !m.Overlaps(name) })
 		isRunning := slices.ContainsFunc(states, func(s unit.State) bool { return s.Name == u.Name && !s.IsDown() })
-		mayStart := u.DesiredState == registry.Launched && slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool {
-			return v.Machine == c.machine && v.Cause != registry.CauseLoad && v.Kind != registry.Finished
+		mayStart := u.DesiredState == record.Launched && slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool {
+			return v.Machine == c.machine && v.Cause != record.CauseLoad && v.Kind != record.Finished
 		})
 		if isRunning && slices.ContainsFunc(mounts, func(m unit.Volume) bool { return !m.ReadOnly }) {
 			v.writers = append(v.writers, u.Name)
@@ -220,7 +220,7 @@ func (v incoming) unpack(ctx context.Context, r io.Reader) (string, error) {
 	return tree, nil
 }
 
-func (c *Copier) renewEpochs(ctx context.Context, records []registry.Volume) error {
+func (c *Copier) renewEpochs(ctx context.Context, records []record.Volume) error {
 	marker, ok := c.runner.(unit.VolumeMarker)
 	level, err := c.reg.Level(ctx)
 	if !ok || err != nil || level < epoch.Level {

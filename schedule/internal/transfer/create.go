@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -92,7 +92,7 @@ func (c *Copier) checkNew(ctx context.Context, v unit.Volume) error {
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(records, func(r registry.Volume) bool { return v.Overlaps(r.Name) && !r.Forgotten }); i >= 0 {
+	if i := slices.IndexFunc(records, func(r record.Volume) bool { return v.Overlaps(r.Name) && !r.Forgotten }); i >= 0 {
 		return errors.New("it exists already, on " + records[i].Where())
 	}
 	path, _, err := c.inspect(ctx, v)

@@ -22,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -220,7 +220,7 @@ func (p Pooled) Discard(ctx context.Context, v unit.Volume) error {
 // Install puts the result of Fetch in the place of a volume, and gives new epochs to the records on this machine. The
 // former files become PATH.kept-1 and so on, or PATH/.kept-1 if the place is a mount point. No unit may use the volume.
 // Without a result of Fetch, Install changes nothing and fails with fs.ErrNotExist.
-func (p Pooled) Install(ctx context.Context, v unit.Volume, records []registry.Volume) error {
+func (p Pooled) Install(ctx context.Context, v unit.Volume, records []record.Volume) error {
 	_, stagings, err := p.stagings(ctx, v)
 	if err != nil {
 		return err

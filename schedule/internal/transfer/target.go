@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -44,7 +44,7 @@ func (v incoming) staging() string {
 }
 
 // Copy does step 1 for a move that is preparing, and all steps for one that is copying.
-func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry.MoveProgress)) error {
+func (c *Copier) Copy(ctx context.Context, m record.Move, report func(record.MoveProgress)) error {
 	select {
 	case c.busy <- struct{}{}:
 		defer func() { <-c.busy }()
@@ -52,7 +52,7 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 		return ctx.Err()
 	}
 	var all []incoming
-	var progress registry.MoveProgress
+	var progress record.MoveProgress
 	needed := map[uint64]demand{} // by device
 	for i, v := range m.Volumes {
 		if slices.ContainsFunc(m.Volumes, func(o unit.Volume) bool { return isPart(v, o) }) {
@@ -67,7 +67,7 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 		}
 		all, progress.Size = append(all, next), progress.Size+next.Size
 	}
-	if report(progress); m.Phase != registry.MoveCopying {
+	if report(progress); m.Phase != record.MoveCopying {
 		return nil
 	}
 	for _, v := range all {
@@ -85,13 +85,13 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 	return nil
 }
 
-func (c *Copier) getSummary(ctx context.Context, m registry.Move, index int) (s summary, err error) {
+func (c *Copier) getSummary(ctx context.Context, m record.Move, index int) (s summary, err error) {
 	err = c.get(ctx, m, index, "summary", func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
 	return s, err
 }
 
 // prepare finds the place of a volume, and removes the unfinished copy that a power cut has left there.
-func (c *Copier) prepare(ctx context.Context, m registry.Move, index int) (v incoming, err error) {
+func (c *Copier) prepare(ctx context.Context, m record.Move, index int) (v incoming, err error) {
 	v = incoming{Volume: m.Volumes[index], index: index}
 	if v.summary, err = c.getSummary(ctx, m, index); err != nil {
 		return v, err
@@ -143,7 +143,7 @@ func (c *Copier) checkUnused(ctx context.Context, v incoming) error {
 		return nil
 	}
 	records, err := c.reg.Volumes(ctx)
-	if err == nil && !slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && r.Machine == c.machine && r.Forgotten }) {
+	if err == nil && !slices.ContainsFunc(records, func(r record.Volume) bool { return r.Name == v.Name && r.Machine == c.machine && r.Forgotten }) {
 		return fmt.Errorf("the target has other data in %s: move it away first", v.path)
 	}
 	return err
@@ -201,7 +201,7 @@ func (g *reserveGuard) Read(p []byte) (int, error) {
 }
 
 // receive does steps 2 and 3.
-func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, report func(int64)) error {
+func (c *Copier) receive(ctx context.Context, m record.Move, v incoming, report func(int64)) error {
 	if err := os.Mkdir(v.staging(), 0o700); err != nil {
 		return err
 	}

@@ -28,6 +28,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -77,8 +78,8 @@ func parentsOf(path string) (all []parent) {
 }
 
 // measure omits Changes while the units still run.
-func (s *summary) measure(ctx context.Context, m registry.Move, path string) (err error) {
-	if s.Usage, err = filetree.Measure(ctx, path); err == nil && m.Phase == registry.MoveCopying {
+func (s *summary) measure(ctx context.Context, m record.Move, path string) (err error) {
+	if s.Usage, err = filetree.Measure(ctx, path); err == nil && m.Phase == record.MoveCopying {
 		s.Changes, err = filetree.ChangeTimes(ctx, path)
 	}
 	return err
@@ -95,8 +96,8 @@ func (c *Copier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	wantsFiles := query.Get("part") == "files"
 	n, err := strconv.Atoi(query.Get("volume"))
-	i := slices.IndexFunc(moves, func(m registry.Move) bool {
-		return m.Batch == query.Get("batch") && m.From == c.machine && (m.Phase == registry.MoveCopying || m.Phase == registry.MovePreparing && !wantsFiles)
+	i := slices.IndexFunc(moves, func(m record.Move) bool {
+		return m.Batch == query.Get("batch") && m.From == c.machine && (m.Phase == record.MoveCopying || m.Phase == record.MovePreparing && !wantsFiles)
 	})
 	if err != nil || i < 0 || n < 0 || n >= len(moves[i].Volumes) {
 		http.Error(w, "no move is copying this volume", http.StatusNotFound)
@@ -126,7 +127,7 @@ func isPart(v, of unit.Volume) bool {
 
 // checkLinks fails unless the disk agrees with isPart about the volume at root. A copy follows no links, so
 // it would leave data behind, or turn shared files into two copies.
-func (c *Copier) checkLinks(ctx context.Context, m registry.Move, v unit.Volume, root string) error {
+func (c *Copier) checkLinks(ctx context.Context, m record.Move, v unit.Volume, root string) error {
 	for _, o := range m.Volumes {
 		if o == v {
 			continue
@@ -165,7 +166,7 @@ func (c *Copier) inspect(ctx context.Context, v unit.Volume) (path string, setti
 }
 
 // get requests a part of a volume from the source, and passes the response to a function.
-func (c *Copier) get(ctx context.Context, m registry.Move, volume int, part string, read func(io.Reader) error) error {
+func (c *Copier) get(ctx context.Context, m record.Move, volume int, part string, read func(io.Reader) error) error {
 	query := fmt.Sprintf("batch=%s&volume=%d&part=%s", m.Batch, volume, part)
 	return Get(ctx, c.reg, c.transport, m.From, query, silenceLimit, func(r io.Reader, _ *http.Response) error { return read(r) })
 }
@@ -176,7 +177,7 @@ func Get(ctx context.Context, reg *registry.Registry, transport http.RoundTrippe
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(machines, func(source registry.Machine) bool { return source.ID == machine })
+	i := slices.IndexFunc(machines, func(source record.Machine) bool { return source.ID == machine })
 	if i < 0 || !strings.HasPrefix(machines[i].Endpoint, "https://") {
 		return errors.New("the source is out of reach over TLS")
 	}

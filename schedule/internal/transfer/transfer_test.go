@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -67,23 +68,23 @@ func TestACopyLeavesTheReserveOfItsDisk(t *testing.T) {
 	const files, reserve = 2000, 128 << 20 // 1.7 MB of work, and 8 MB of blocks
 	for _, c := range []struct {
 		name, disk string
-		phase      registry.MovePhase
+		phase      record.MovePhase
 		isOld      bool
 		want       string
 	}{
-		{"too few blocks", "size=132m", registry.MovePreparing, false, `needs \d+ MiB in .* has 132 MiB free`},
-		{"too few inodes", "size=1g,nr_inodes=2500", registry.MovePreparing, false, `needs 3001 inodes in .* has 2499 free`},
-		{"no count of inodes", "size=1g,nr_inodes=0", registry.MoveCopying, false, "<nil>"},
-		{"an old source", "size=1g", registry.MoveCopying, true, "<nil>"},
-		{"blocks run out", "size=132m", registry.MoveCopying, true, `down to its reserve: .* 128 MiB`},
-		{"inodes run out", "size=1g,nr_inodes=2500", registry.MoveCopying, true, `down to its reserve: .* 1000 inodes`},
+		{"too few blocks", "size=132m", record.MovePreparing, false, `needs \d+ MiB in .* has 132 MiB free`},
+		{"too few inodes", "size=1g,nr_inodes=2500", record.MovePreparing, false, `needs 3001 inodes in .* has 2499 free`},
+		{"no count of inodes", "size=1g,nr_inodes=0", record.MoveCopying, false, "<nil>"},
+		{"an old source", "size=1g", record.MoveCopying, true, "<nil>"},
+		{"blocks run out", "size=132m", record.MoveCopying, true, `down to its reserve: .* 128 MiB`},
+		{"inodes run out", "size=1g,nr_inodes=2500", record.MoveCopying, true, `down to its reserve: .* 1000 inodes`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			ctx, store, from, to := t.Context(), memory.New(), smallDisk(t, ""), smallDisk(t, c.disk)
 			defer store.Close()
 			reg := registry.New(store, registry.Config{})
-			m := registry.Move{Cause: registry.MoveVolume, From: "m1", To: "m2", Batch: "b", Phase: c.phase, Volumes: []unit.Volume{{Name: "rows"}}}
-			_, err := reg.Join(ctx, registry.Machine{ID: "m1", Endpoint: "https://m1"}, "1", time.Hour)
+			m := record.Move{Cause: record.MoveVolume, From: "m1", To: "m2", Batch: "b", Phase: c.phase, Volumes: []unit.Volume{{Name: "rows"}}}
+			_, err := reg.Join(ctx, record.Machine{ID: "m1", Endpoint: "https://m1"}, "1", time.Hour)
 			err = errors.Join(err, reg.AddMove(ctx, m), os.Mkdir(from+"/rows", 0o700))
 			for i := range files {
 				err = errors.Join(err, os.WriteFile(fmt.Sprint(from, "/rows/", i), make([]byte, 600), 0o600))
@@ -92,7 +93,7 @@ func TestACopyLeavesTheReserveOfItsDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			target := transfer.New(reg, disk{dir: to}, "m2", source{transfer.New(reg, disk{dir: from}, "m1", nil), c.isOld})
-			err = target.Copy(ctx, m, func(registry.MoveProgress) {
+			err = target.Copy(ctx, m, func(record.MoveProgress) {
 				var d unix.Statfs_t
 				if err := unix.Statfs(to, &d); err != nil || d.Bavail*uint64(d.Bsize) < reserve-2<<20 {
 					t.Fatalf("got %d free blocks, %v, want about the reserve", d.Bavail, err)

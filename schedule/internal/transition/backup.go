@@ -6,7 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // SavedSnapshot describes a backup of a group that is in the repository.
@@ -25,7 +25,7 @@ type SavedSnapshot struct {
 }
 
 // Saved records a backup, unless it lacks a volume that has just joined.
-func Saved(g *registry.VolumeGroup, s SavedSnapshot) {
+func Saved(g *record.VolumeGroup, s SavedSnapshot) {
 	if s.Volumes < len(g.Volumes) {
 		return
 	}
@@ -44,7 +44,7 @@ func Saved(g *registry.VolumeGroup, s SavedSnapshot) {
 }
 
 // hasNewerBackup is true if the holder of a lost source has saved an older snapshot.
-func hasNewerBackup(g registry.VolumeGroup, s SavedSnapshot) bool {
+func hasNewerBackup(g record.VolumeGroup, s SavedSnapshot) bool {
 	b := g.Backup
 	if !epoch.IsFrom(b.Snapshot, b.Data) { // an earlier release has recorded only the time
 		return s.Name != g.Latest && b.Data.After(s.Time) && !b.Data.After(s.Begin)
@@ -65,7 +65,7 @@ type Outcome struct {
 }
 
 // Concluded records an outcome, and so answers its round.
-func Concluded(b *registry.Backup, o Outcome) {
+func Concluded(b *record.Backup, o Outcome) {
 	b.Round = o.Round
 	if !o.IsTest {
 		b.Error = o.Error
@@ -87,7 +87,7 @@ func Concluded(b *registry.Backup, o Outcome) {
 }
 
 // SavedInPlace records a whole backup of a volume outside the pool.
-func SavedInPlace(b *registry.InPlaceBackup, saved registry.InPlaceBackup) {
+func SavedInPlace(b *record.InPlaceBackup, saved record.InPlaceBackup) {
 	b.ID = saved.ID
 	b.Stamp = saved.Stamp
 	b.Endpoint = saved.Endpoint
@@ -96,23 +96,23 @@ func SavedInPlace(b *registry.InPlaceBackup, saved registry.InPlaceBackup) {
 	b.Ahead = saved.Ahead
 	b.Unreadable = saved.Unreadable
 	b.Size = 0
-	b.InGroup = registry.Backup{}
+	b.InGroup = record.Backup{}
 }
 
 // FoundInPlace is BackupFound for a volume outside the pool.
-func FoundInPlace(b *registry.InPlaceBackup, id string, data time.Time) {
+func FoundInPlace(b *record.InPlaceBackup, id string, data time.Time) {
 	b.ID = id
 	b.Stamp = ""
 	b.Time = data
 	b.Data = data
 	if data.After(b.InGroup.Time) {
-		b.InGroup = registry.Backup{}
+		b.InGroup = record.Backup{}
 	}
 }
 
 // ConcludedInPlace is Concluded for a volume outside the pool. Only a look at its files shows a write, so the backup may
 // lack writes from the first failure on.
-func ConcludedInPlace(b *registry.InPlaceBackup, o Outcome) {
+func ConcludedInPlace(b *record.InPlaceBackup, o Outcome) {
 	Concluded(&b.Backup, o)
 	if b.Error == "" {
 		b.Lacks = time.Time{}
@@ -122,7 +122,7 @@ func ConcludedInPlace(b *registry.InPlaceBackup, o Outcome) {
 }
 
 // CopyDamaged makes a holder begin again, because its copy differs from the source.
-func CopyDamaged(g *registry.VolumeGroup, machine string) {
+func CopyDamaged(g *record.VolumeGroup, machine string) {
 	if h := g.Holder(machine); h != nil {
 		h.Damaged = true
 		h.Filling = true
@@ -131,7 +131,7 @@ func CopyDamaged(g *registry.VolumeGroup, machine string) {
 
 // SavedDamagedCopy is like CopyDamaged for the holder that has made the last backup. The next machine repeats that
 // backup at once, and answers the round.
-func SavedDamagedCopy(g *registry.VolumeGroup, machine, reason string, snapshotTime time.Time) {
+func SavedDamagedCopy(g *record.VolumeGroup, machine, reason string, snapshotTime time.Time) {
 	CopyDamaged(g, machine)
 	g.Backup.Error = reason
 	g.Backup.Cause = backupfault.BadCopy
@@ -140,7 +140,7 @@ func SavedDamagedCopy(g *registry.VolumeGroup, machine, reason string, snapshotT
 }
 
 // BackupFound records the last backup of a group in a restored cluster, whose store is usually older than that.
-func BackupFound(g *registry.VolumeGroup, snapshot string, data time.Time) {
+func BackupFound(g *record.VolumeGroup, snapshot string, data time.Time) {
 	b := &g.Backup
 	if len(g.Volumes) == 0 {
 		return
@@ -153,7 +153,7 @@ func BackupFound(g *registry.VolumeGroup, snapshot string, data time.Time) {
 }
 
 // ClusterRestored ends the automatic fail-overs of a group, because its old machines may return with newer data.
-func ClusterRestored(g *registry.VolumeGroup) {
+func ClusterRestored(g *record.VolumeGroup) {
 	for i := range g.Holders {
 		g.Holders[i].Behind = true
 	}

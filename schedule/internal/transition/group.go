@@ -13,22 +13,22 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Found gives a record to data that the store does not know.
-func Found(g *registry.VolumeGroup, id string) { g.ID = id }
+func Found(g *record.VolumeGroup, id string) { g.ID = id }
 
 // RulesChanged records what the units on a machine ask for, if that machine is the source.
-func RulesChanged(g *registry.VolumeGroup, machine string, rules registry.GroupRules) {
+func RulesChanged(g *record.VolumeGroup, machine string, rules record.GroupRules) {
 	if g.Machine == machine {
 		g.GroupRules = rules
 	}
 }
 
 // VolumeJoined adds a volume to the live data, and begins the group if it is new. No copy and no backup has it yet.
-func VolumeJoined(g *registry.VolumeGroup, want registry.VolumeGroup, source registry.Machine, v unit.Volume) {
+func VolumeJoined(g *record.VolumeGroup, want record.VolumeGroup, source record.Machine, v unit.Volume) {
 	g.ID = want.ID
 	g.Epoch = want.Epoch
 	g.GroupRules = want.GroupRules
@@ -36,19 +36,19 @@ func VolumeJoined(g *registry.VolumeGroup, want registry.VolumeGroup, source reg
 	g.Endpoint = source.Endpoint
 	g.Volumes = append(g.Volumes, v)
 	g.Latest = ""
-	g.Backup = registry.Backup{}
+	g.Backup = record.Backup{}
 	for i := range g.Holders {
 		g.Holders[i].Filling = true
 	}
 }
 
 // VolumeLeft takes a volume out of the group. The source then keeps its files.
-func VolumeLeft(g *registry.VolumeGroup, v unit.Volume) {
+func VolumeLeft(g *record.VolumeGroup, v unit.Volume) {
 	g.Volumes = slices.DeleteFunc(g.Volumes, func(o unit.Volume) bool { return o == v })
 }
 
 // SourceFailed records why the source has no new snapshot. With isFault, no unit can write the live data, either.
-func SourceFailed(g *registry.VolumeGroup, endpoint, reason string, isFault bool) {
+func SourceFailed(g *record.VolumeGroup, endpoint, reason string, isFault bool) {
 	g.Endpoint = endpoint
 	g.Fault = ""
 	g.Stuck = ""
@@ -61,7 +61,7 @@ func SourceFailed(g *registry.VolumeGroup, endpoint, reason string, isFault bool
 
 // SnapshotTaken records the snapshot that has all writes. If it is new, the copies and the backup lack the writes
 // since a time.
-func SnapshotTaken(g *registry.VolumeGroup, endpoint, snapshot string, since time.Time) {
+func SnapshotTaken(g *record.VolumeGroup, endpoint, snapshot string, since time.Time) {
 	g.Endpoint = endpoint
 	g.Fault = ""
 	g.Stuck = ""
@@ -76,7 +76,7 @@ func SnapshotTaken(g *registry.VolumeGroup, endpoint, snapshot string, since tim
 }
 
 // HoldersJudged records which copies are behind, and whether the source has stopped looking for writes.
-func HoldersJudged(g *registry.VolumeGroup, isBehind func(registry.Holder) bool, isStuck bool) {
+func HoldersJudged(g *record.VolumeGroup, isBehind func(record.Holder) bool, isStuck bool) {
 	for i, h := range g.Holders {
 		g.Holders[i].Behind = isBehind(h)
 	}
@@ -86,20 +86,20 @@ func HoldersJudged(g *registry.VolumeGroup, isBehind func(registry.Holder) bool,
 }
 
 // HoldersChosen drops and adds holders. It changes nothing if the choice was made for other ones.
-func HoldersChosen(g *registry.VolumeGroup, seen registry.VolumeGroup, isSurplus func(registry.Holder) bool, added []string) {
+func HoldersChosen(g *record.VolumeGroup, seen record.VolumeGroup, isSurplus func(record.Holder) bool, added []string) {
 	if g.Epoch != seen.Epoch || len(g.Holders) != len(seen.Holders) {
 		return
 	}
 	g.Holders = slices.DeleteFunc(g.Holders, isSurplus)
 	for _, id := range added {
 		if g.Holder(id) == nil {
-			g.Holders = append(g.Holders, registry.Holder{Machine: id, Filling: true})
+			g.Holders = append(g.Holders, record.Holder{Machine: id, Filling: true})
 		}
 	}
 }
 
 // Copied records the snapshot that a machine has, and makes that machine a holder. Only the source ends Behind.
-func Copied(g *registry.VolumeGroup, next registry.Holder) {
+func Copied(g *record.VolumeGroup, next record.Holder) {
 	if next.Snapshot != g.Latest {
 		next.Lacks = next.Time
 	}
@@ -113,7 +113,7 @@ func Copied(g *registry.VolumeGroup, next registry.Holder) {
 }
 
 // CopyFailed records the error of a holder. A pool that takes no writes is of no use for a fail-over.
-func CopyFailed(g *registry.VolumeGroup, machine, reason string, isReadOnly bool, now time.Time) {
+func CopyFailed(g *record.VolumeGroup, machine, reason string, isReadOnly bool, now time.Time) {
 	if h := g.Holder(machine); h != nil {
 		h.Error = reason
 		h.Lacks = cmp.Or(h.Lacks, now)
@@ -122,14 +122,14 @@ func CopyFailed(g *registry.VolumeGroup, machine, reason string, isReadOnly bool
 }
 
 // CopyLost records that a holder no longer has its snapshot.
-func CopyLost(g *registry.VolumeGroup, machine, reason string) {
+func CopyLost(g *record.VolumeGroup, machine, reason string) {
 	if h := g.Holder(machine); h != nil {
-		*h = registry.Holder{Machine: machine, Filling: true, Behind: true, Error: reason}
+		*h = record.Holder{Machine: machine, Filling: true, Behind: true, Error: reason}
 	}
 }
 
 // Kept records kept data of an epoch. It completes the record of a fail-over, if there is one.
-func Kept(g *registry.VolumeGroup, epoch string, kept registry.KeptData) {
+func Kept(g *record.VolumeGroup, epoch string, kept record.KeptData) {
 	for i, k := range g.Kept {
 		if IsAwaitedLoss(k, epoch) && k.Machine == kept.Machine {
 			g.Kept[i].Snapshot = kept.Snapshot
@@ -142,23 +142,23 @@ func Kept(g *registry.VolumeGroup, epoch string, kept registry.KeptData) {
 }
 
 // NothingLost ends the record of a fail-over whose copy had all writes of an epoch.
-func NothingLost(g *registry.VolumeGroup, epoch string) {
-	g.Kept = slices.DeleteFunc(g.Kept, func(k registry.KeptData) bool { return IsAwaitedLoss(k, epoch) })
+func NothingLost(g *record.VolumeGroup, epoch string) {
+	g.Kept = slices.DeleteFunc(g.Kept, func(k record.KeptData) bool { return IsAwaitedLoss(k, epoch) })
 }
 
 // IsAwaitedLoss reports whether an entry is about a fail-over from an epoch whose source has not reported yet.
-func IsAwaitedLoss(k registry.KeptData, epoch string) bool {
+func IsAwaitedLoss(k record.KeptData, epoch string) bool {
 	return k.Name == epoch && k.Snapshot == ""
 }
 
 // HasKept reports whether the record names a snapshot as kept data.
-func HasKept(g registry.VolumeGroup, snapshot string) bool {
-	return slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool { return k.Snapshot == snapshot })
+func HasKept(g record.VolumeGroup, snapshot string) bool {
+	return slices.ContainsFunc(g.Kept, func(k record.KeptData) bool { return k.Snapshot == snapshot })
 }
 
 // WhyNoSnapshot returns why the machine with the data of a group can take no snapshot now, or "". A backup and a
 // point from before an update both need one.
-func WhyNoSnapshot(g registry.VolumeGroup, machineName string, isMachineUp bool) string {
+func WhyNoSnapshot(g record.VolumeGroup, machineName string, isMachineUp bool) string {
 	if !isMachineUp {
 		return machineName + " is down"
 	}

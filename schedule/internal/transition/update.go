@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -25,9 +25,9 @@ const (
 )
 
 // NeedsPoint reports whether a group needs a point before a unit is loaded with its file.
-func NeedsPoint(g registry.VolumeGroup, u registry.Unit) bool {
+func NeedsPoint(g record.VolumeGroup, u record.Unit) bool {
 	r := u.Rollout
-	hasPreviousFile := r != nil && r.State != registry.RolloutComplete && r.Old == u.Hash
+	hasPreviousFile := r != nil && r.State != record.RolloutComplete && r.Old == u.Hash
 	if len(g.Volumes) == 0 || hasPreviousFile {
 		return false
 	}
@@ -35,21 +35,21 @@ func NeedsPoint(g registry.VolumeGroup, u registry.Unit) bool {
 }
 
 // Has reports whether a version has a unit with a file. A further instance of a template is nothing new.
-func Has(version []registry.UnitVersion, name string, file unit.Hash) bool {
+func Has(version []record.UnitVersion, name string, file unit.Hash) bool {
 	if i := indexOf(version, name); i >= 0 {
 		return version[i].Hash == file.String()
 	}
 	template := unit.Name(name).Template()
-	return template != "" && slices.ContainsFunc(version, func(v registry.UnitVersion) bool {
+	return template != "" && slices.ContainsFunc(version, func(v record.UnitVersion) bool {
 		return unit.Name(v.Unit).Template() == template && v.Hash == file.String()
 	})
 }
 
-func indexOf(version []registry.UnitVersion, name string) int {
-	return slices.IndexFunc(version, func(v registry.UnitVersion) bool { return v.Unit == name })
+func indexOf(version []record.UnitVersion, name string) int {
+	return slices.IndexFunc(version, func(v record.UnitVersion) bool { return v.Unit == name })
 }
 
-func hashIn(version []registry.UnitVersion, name string) string {
+func hashIn(version []record.UnitVersion, name string) string {
 	if i := indexOf(version, name); i >= 0 {
 		return version[i].Hash
 	}
@@ -57,19 +57,19 @@ func hashIn(version []registry.UnitVersion, name string) string {
 }
 
 // with returns a sorted version that has an entry in place of the one for the same unit.
-func with(version []registry.UnitVersion, v registry.UnitVersion) []registry.UnitVersion {
-	version = slices.DeleteFunc(slices.Clone(version), func(o registry.UnitVersion) bool { return o.Unit == v.Unit })
+func with(version []record.UnitVersion, v record.UnitVersion) []record.UnitVersion {
+	version = slices.DeleteFunc(slices.Clone(version), func(o record.UnitVersion) bool { return o.Unit == v.Unit })
 	version = append(version, v)
-	slices.SortFunc(version, func(a, b registry.UnitVersion) int { return strings.Compare(a.Unit, b.Unit) })
+	slices.SortFunc(version, func(a, b record.UnitVersion) int { return strings.Compare(a.Unit, b.Unit) })
 	return version
 }
 
-func entryOf(u registry.Unit, file unit.Hash) registry.UnitVersion {
-	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
+func entryOf(u record.Unit, file unit.Hash) record.UnitVersion {
+	return record.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
 }
 
 // WithApplications returns a copy of all units, in which each instance without an application has that of its template.
-func WithApplications(units []registry.Unit) []registry.Unit {
+func WithApplications(units []record.Unit) []record.Unit {
 	ofTemplate := map[string]string{}
 	for _, u := range units {
 		if unit.Name(u.Name).IsTemplate() {
@@ -84,7 +84,7 @@ func WithApplications(units []registry.Unit) []registry.Unit {
 }
 
 // previousFile returns the file that a unit has last worked with.
-func previousFile(u registry.Unit) unit.Hash {
+func previousFile(u record.Unit) unit.Hash {
 	if u.RollingOut() {
 		return u.Rollout.Old
 	}
@@ -92,8 +92,8 @@ func previousFile(u registry.Unit) unit.Hash {
 }
 
 // NextFile returns the file that a unit has, or is about to get.
-func NextFile(u registry.Unit) unit.Hash {
-	if u.RollingOut() && u.Rollout.State != registry.RolloutFailed {
+func NextFile(u record.Unit) unit.Hash {
+	if u.RollingOut() && u.Rollout.State != record.RolloutFailed {
 		return u.Rollout.New
 	}
 	return previousFile(u)
@@ -101,7 +101,7 @@ func NextFile(u registry.Unit) unit.Hash {
 
 // UnitsSeen lets the version follow all changes of the units that are no update. A group without a version gets its
 // first one.
-func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
+func UnitsSeen(g *record.VolumeGroup, units []record.Unit, now time.Time) {
 	units = WithApplications(units)
 	isFirst := len(g.Version) == 0
 	for range 2 { // the first round may bring in an application
@@ -110,10 +110,10 @@ func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
 		}
 	}
 	// The version of a destroyed application stays, so that its next one counts as an update.
-	isRunning := slices.ContainsFunc(units, func(u registry.Unit) bool { return indexOf(g.Version, u.Name) >= 0 })
-	var version []registry.UnitVersion
+	isRunning := slices.ContainsFunc(units, func(u record.Unit) bool { return indexOf(g.Version, u.Name) >= 0 })
+	var version []record.UnitVersion
 	for _, v := range g.Version {
-		i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == v.Unit })
+		i := slices.IndexFunc(units, func(u record.Unit) bool { return u.Name == v.Unit })
 		if i < 0 && v.Gone.IsZero() {
 			v.Gone = now
 		}
@@ -126,42 +126,42 @@ func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
 	g.Version = version
 }
 
-func seeUnit(g *registry.VolumeGroup, u registry.Unit, isFirst bool) {
+func seeUnit(g *record.VolumeGroup, u record.Unit, isFirst bool) {
 	if i := indexOf(g.Version, u.Name); i >= 0 {
 		entry := entryOf(u, previousFile(u))
-		hasFailed := u.Rollout != nil && u.Rollout.State == registry.RolloutFailed
+		hasFailed := u.Rollout != nil && u.Rollout.State == record.RolloutFailed
 		if !hasFailed {
 			entry.Hash = g.Version[i].Hash
 		}
 		g.Version = with(g.Version, entry)
 		return
 	}
-	hasRun := u.ActualState == registry.Launched || u.RollingOut()
+	hasRun := u.ActualState == record.Launched || u.RollingOut()
 	isNothingNew := isFirst || hasRun || Has(g.Version, u.Name, u.Hash)
-	if isNothingNew && g.Affects(u) && u.DesiredState != registry.Inactive {
+	if isNothingNew && g.Affects(u) && u.DesiredState != record.Inactive {
 		g.Version = with(g.Version, entryOf(u, previousFile(u)))
 	}
 }
 
 // isRelated is like Affects, but an application counts only while one of its units belongs beside the data.
-func isRelated(g registry.VolumeGroup, u registry.Unit) bool {
+func isRelated(g record.VolumeGroup, u record.Unit) bool {
 	if len(g.Units) > 0 {
-		g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v registry.UnitVersion) bool { return !slices.Contains(g.Units, v.Unit) })
+		g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v record.UnitVersion) bool { return !slices.Contains(g.Units, v.Unit) })
 	}
-	return g.Affects(u) || u.DesiredState == registry.Inactive
+	return g.Affects(u) || u.DesiredState == record.Inactive
 }
 
 // UpdateBegan puts the requested files of all units into the version. It records the snapshot of point as the data
 // from before them, unless there is none.
-func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.KeptData) {
+func UpdateBegan(g *record.VolumeGroup, units []record.Unit, point record.KeptData) {
 	units = WithApplications(units)
 	UnitsSeen(g, units, point.Time)
-	update := &registry.Update{Before: g.Version, Expires: point.Time.Add(PointLife), Runs: []string{}}
+	update := &record.Update{Before: g.Version, Expires: point.Time.Add(PointLife), Runs: []string{}}
 	for _, u := range units {
 		if g.Affects(u) {
 			update.Runs = append(update.Runs, u.EndedRuns()...)
 		}
-		if !g.Affects(u) || u.DesiredState == registry.Inactive {
+		if !g.Affects(u) || u.DesiredState == record.Inactive {
 			continue
 		}
 		if u.RollingOut() { // the version may have the file of an earlier try
@@ -169,11 +169,11 @@ func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.
 		}
 		next := entryOf(u, NextFile(u))
 		if !Has(update.Before, u.Name, NextFile(u)) {
-			update.After = append(update.After, registry.UnitVersion{Unit: u.Name, Hash: next.Hash})
+			update.After = append(update.After, record.UnitVersion{Unit: u.Name, Hash: next.Hash})
 		}
 		g.Version = with(g.Version, next)
 	}
-	g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v registry.UnitVersion) bool { return !v.Gone.IsZero() })
+	g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v record.UnitVersion) bool { return !v.Gone.IsZero() })
 	if point.Snapshot == "" {
 		return
 	}
@@ -187,17 +187,17 @@ func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.
 	thin(g)
 }
 
-func lastPoint(g registry.VolumeGroup) (registry.KeptData, bool) {
+func lastPoint(g record.VolumeGroup) (record.KeptData, bool) {
 	for _, k := range slices.Backward(g.Kept) {
 		if k.Update != nil {
 			return k, true
 		}
 	}
-	return registry.KeptData{}, false
+	return record.KeptData{}, false
 }
 
 // isRetry reports whether the update after the last point has failed, or is being taken back.
-func isRetry(last registry.KeptData, next *registry.Update, units []registry.Unit, now time.Time) bool {
+func isRetry(last record.KeptData, next *record.Update, units []record.Unit, now time.Time) bool {
 	if last.Update.Closed || now.Sub(last.Time).Abs() > retryWindow {
 		return false
 	}
@@ -213,20 +213,20 @@ func isRetry(last registry.KeptData, next *registry.Update, units []registry.Uni
 }
 
 // hasFailedRun finds the failure of a job that has had no rollout, such as a new migration.
-func hasFailedRun(units []registry.Unit, job registry.UnitVersion) bool {
+func hasFailedRun(units []record.Unit, job record.UnitVersion) bool {
 	file, err := unit.ParseHash(job.Hash)
-	i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == job.Unit })
+	i := slices.IndexFunc(units, func(u record.Unit) bool { return u.Name == job.Unit })
 	if err != nil || i < 0 {
 		return false
 	}
-	return !slices.Contains([]string{"", registry.JobSucceeded, registry.JobReleased, registry.JobWorked}, units[i].RunOf(file).Result)
+	return !slices.Contains([]string{"", record.JobSucceeded, record.JobReleased, record.JobWorked}, units[i].RunOf(file).Result)
 }
 
 // thin drops the surplus points. It never drops the newest one, nor the one that an undo takes. A point goes first if
 // the data has been restored since, then if it is a retry, and then the closer it has followed its predecessor.
 // So the first point of a hectic hour outlasts the others.
-func thin(g *registry.VolumeGroup) {
-	points := slices.DeleteFunc(slices.Clone(g.Kept), func(k registry.KeptData) bool { return k.Update == nil })
+func thin(g *record.VolumeGroup) {
+	points := slices.DeleteFunc(slices.Clone(g.Kept), func(k record.KeptData) bool { return k.Update == nil })
 	if len(points) <= maxPoints {
 		return
 	}
@@ -250,24 +250,24 @@ func thin(g *registry.VolumeGroup) {
 			leastWorth = worth
 		}
 	}
-	dropPoints(g, func(k registry.KeptData) bool { return k.Name == least })
+	dropPoints(g, func(k record.KeptData) bool { return k.Name == least })
 }
 
 // NeedsTime reports whether PointsAged would have work at a time.
-func NeedsTime(g registry.VolumeGroup, now time.Time) bool {
-	return slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool {
+func NeedsTime(g record.VolumeGroup, now time.Time) bool {
+	return slices.ContainsFunc(g.Kept, func(k record.KeptData) bool {
 		return k.Update != nil && (needsDate(*k.Update, now) || now.After(k.Update.Expires))
 	})
 }
 
 // needsDate is also true if the clocks have gone back since they have dated a point.
-func needsDate(u registry.Update, now time.Time) bool {
-	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*registry.MaxClockOffset
+func needsDate(u record.Update, now time.Time) bool {
+	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*record.MaxClockOffset
 }
 
 // PointsAged begins the life of each new point, and drops the points whose life is over. The stamp of the source
 // counts only if it fits the agreed time.
-func PointsAged(g *registry.VolumeGroup, now registry.AgreedTime) {
+func PointsAged(g *record.VolumeGroup, now record.AgreedTime) {
 	g.Kept = slices.Clone(g.Kept)
 	for i, k := range g.Kept {
 		if k.Update == nil || !needsDate(*k.Update, now.Now) {
@@ -275,20 +275,20 @@ func PointsAged(g *registry.VolumeGroup, now registry.AgreedTime) {
 		}
 		dated := *k.Update
 		dated.IsDated = true
-		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > registry.MaxClockOffset {
+		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > record.MaxClockOffset {
 			dated.Expires = end
 		}
 		g.Kept[i].Update = &dated
 	}
-	dropPoints(g, func(k registry.KeptData) bool { return now.Age(k.Update.Expires.Add(-PointLife)) > PointLife })
+	dropPoints(g, func(k record.KeptData) bool { return now.Age(k.Update.Expires.Add(-PointLife)) > PointLife })
 }
 
 // PoolFilled drops the points on a machine, except the one that an undo takes. The live data needs their room.
-func PoolFilled(g *registry.VolumeGroup, machine string) {
+func PoolFilled(g *record.VolumeGroup, machine string) {
 	advised, _ := g.UndoPoint()
-	dropPoints(g, func(k registry.KeptData) bool { return k.Machine == machine && k.Name != advised.Name })
+	dropPoints(g, func(k record.KeptData) bool { return k.Machine == machine && k.Name != advised.Name })
 }
 
-func dropPoints(g *registry.VolumeGroup, goes func(registry.KeptData) bool) {
-	g.Kept = slices.DeleteFunc(slices.Clone(g.Kept), func(k registry.KeptData) bool { return k.Update != nil && goes(k) })
+func dropPoints(g *record.VolumeGroup, goes func(record.KeptData) bool) {
+	g.Kept = slices.DeleteFunc(slices.Clone(g.Kept), func(k record.KeptData) bool { return k.Update != nil && goes(k) })
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // StopLimit is the time for which a trial waits until the old file of a unit is unloaded.
@@ -36,9 +36,9 @@ type Set struct {
 
 // Unit is one observation of a unit, with the file that is on trial.
 type Unit struct {
-	registry.Unit
-	Verdict registry.Verdict
-	State   registry.UnitState // on Verdict.Machine
+	record.Unit
+	Verdict record.Verdict
+	State   record.UnitState // on Verdict.Machine
 	// Changed is true if the file is new. The changed unit comes first in a set.
 	Changed bool
 	// Tied is true if the unit has a group.
@@ -57,10 +57,10 @@ type Failure struct {
 type member struct {
 	Trial
 	begin       time.Time
-	first       registry.Verdict // at begin
-	isOverdue   bool             // a patient unit has been on its way beyond its limit
-	arrived     time.Time        // when it was first seen to be no longer on its way
-	interrupted bool             // the unit has not been OK in one run since begin
+	first       record.Verdict // at begin
+	isOverdue   bool           // a patient unit has been on its way beyond its limit
+	arrived     time.Time      // when it was first seen to be no longer on its way
+	interrupted bool           // the unit has not been OK in one run since begin
 }
 
 // Observe reports whether all units have passed, or returns the first failure. It calls wake with the
@@ -88,9 +88,9 @@ func (s *Set) Observe(now time.Time, units []Unit, wake func(time.Time)) (passed
 // observe takes the steps for one unit.
 func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (passed bool, _ *Failure) {
 	v, grace := u.Verdict, Grace(u.Unit)
-	hasOldFile := v.Kind == registry.Starting && !u.State.State.Hash.IsZero() && u.State.State.Hash != u.Hash
-	isCopying := slices.ContainsFunc(all, func(o Unit) bool { return o.Verdict.Cause == registry.CauseCopy })
-	if u.State.Run.Serving == registry.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
+	hasOldFile := v.Kind == record.Starting && !u.State.State.Hash.IsZero() && u.State.State.Hash != u.Hash
+	isCopying := slices.ContainsFunc(all, func(o Unit) bool { return o.Verdict.Cause == record.CauseCopy })
+	if u.State.Run.Serving == record.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
 		delete(s.members, u.Name)
 		wake(s.begin.Add(StopLimit))
 		return false, nil
@@ -120,7 +120,7 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 		return passed || !now.Before(end), nil
 	}
 	if Works(v) { // an agent publishes Run.Steady only for the units of a rollout or a move
-		isOpen := u.Confirms && (u.Changed || u.Move != nil) && v.Kind == registry.Working && !u.State.Run.Steady
+		isOpen := u.Confirms && (u.Changed || u.Move != nil) && v.Kind == record.Working && !u.State.Run.Steady
 		return passed && !isOpen, nil
 	}
 	limit := u.StartLimit()
@@ -134,7 +134,7 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 	case now.Before(deadline):
 		wake(deadline)
 		return false, nil
-	case v.Cause == registry.CauseJob && !u.Changed:
+	case v.Cause == record.CauseJob && !u.Changed:
 		return true, nil
 	case all[0].Changed && u.Profile.Compose.IsPatient(u.Options) && isOnItsWay(u):
 		m.isOverdue = true
@@ -146,6 +146,6 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 // isOnItsWay reports whether a unit has not yet been healthy in its present run, or waits for its turn.
 func isOnItsWay(u Unit) bool {
 	isStarting := u.State.State.Active == "activating" && u.State.State.Sub == "start"
-	isWaiting := u.Verdict.Code == code.UnitWaits && u.Verdict.Kind == registry.Starting
+	isWaiting := u.Verdict.Code == code.UnitWaits && u.Verdict.Kind == record.Starting
 	return isStarting || isWaiting || u.State.Run.Unchecked
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/trial"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 var start = time.Unix(1_000_000, 0)
@@ -16,17 +16,17 @@ var start = time.Unix(1_000_000, 0)
 // step is the verdict on a unit from a second on.
 type step struct {
 	second  int
-	verdict registry.Verdict
+	verdict record.Verdict
 }
 
 var (
-	starting = registry.Verdict{Kind: registry.Starting, Machine: "m1"}
-	homeless = registry.Verdict{Kind: registry.Unplaced}
-	working  = registry.Verdict{Kind: registry.Working, OK: true, Machine: "m1"}
-	running  = registry.Verdict{Kind: registry.Working, OK: true, Cause: registry.CauseJob, Machine: "m1"}
-	finished = registry.Verdict{Kind: registry.Finished, OK: true, Machine: "m1"}
-	crashed  = registry.Verdict{Kind: registry.Failing, Cause: registry.CauseRestart, Machine: "m1"}
-	failed   = registry.Verdict{Kind: registry.Failing, Cause: registry.CauseExit, Machine: "m1"}
+	starting = record.Verdict{Kind: record.Starting, Machine: "m1"}
+	homeless = record.Verdict{Kind: record.Unplaced}
+	working  = record.Verdict{Kind: record.Working, OK: true, Machine: "m1"}
+	running  = record.Verdict{Kind: record.Working, OK: true, Cause: record.CauseJob, Machine: "m1"}
+	finished = record.Verdict{Kind: record.Finished, OK: true, Machine: "m1"}
+	crashed  = record.Verdict{Kind: record.Failing, Cause: record.CauseRestart, Machine: "m1"}
+	failed   = record.Verdict{Kind: record.Failing, Cause: record.CauseExit, Machine: "m1"}
 )
 
 // run observes the units a, b, ... only when a verdict changes or the set asks for it, as the engine does.
@@ -95,8 +95,8 @@ func TestRolloutsAndMovesHaveOneTrial(t *testing.T) {
 }
 
 func TestATrialWaitsForTheConfirmationOfTheMachine(t *testing.T) {
-	moving := registry.Unit{Move: &registry.Move{}}
-	steady := registry.UnitState{Run: registry.Run{Steady: true}}
+	moving := record.Unit{Move: &record.Move{}}
+	steady := record.UnitState{Run: record.Run{Steady: true}}
 	for name, c := range map[string]struct {
 		unit trial.Unit
 		want string

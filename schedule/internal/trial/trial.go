@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // DefaultGrace is the default of the option HealthGrace.
@@ -35,8 +35,8 @@ type Trial struct {
 
 // Observe reports whether the unit has passed, or returns the verdict with which it has failed. The
 // caller sets the time limit for all other cases.
-func (t *Trial) Observe(now time.Time, v registry.Verdict) (passed bool, failure *registry.Verdict) {
-	isUp := v.Kind == registry.Working && v.Cause != registry.CauseJob || v.Kind == registry.Unhealthy
+func (t *Trial) Observe(now time.Time, v record.Verdict) (passed bool, failure *record.Verdict) {
+	isUp := v.Kind == record.Working && v.Cause != record.CauseJob || v.Kind == record.Unhealthy
 	restart := ""
 	switch {
 	case isUp && !t.active.IsZero() && !v.Since.Equal(t.active):
@@ -46,30 +46,30 @@ func (t *Trial) Observe(now time.Time, v registry.Verdict) (passed bool, failure
 	}
 	if t.observed, t.restarts = true, v.Restarts; isUp {
 		t.active = v.Since
-	} else if v.Kind == registry.Failing { // the restart that follows is no news
+	} else if v.Kind == record.Failing { // the restart that follows is no news
 		t.active = time.Time{}
 	}
 	if restart != "" || !Works(v) {
 		t.good = time.Time{}
 	}
 	isStrict := !now.Before(t.Strict)
-	if v.Cause == registry.CauseRefused {
+	if v.Cause == record.CauseRefused {
 		t.refused = cmp.Or(t.refused, now)
 	}
 	switch {
-	case v.Cause == registry.CauseRefused && (isStrict || now.Sub(t.refused) >= arrival),
-		v.Cause == registry.CauseLoad, v.Cause == registry.CauseExit, v.Kind == registry.Stopped && !v.OK,
-		isStrict && (v.Cause == registry.CauseRestart || v.Cause == registry.CauseDependency || restart != "" && v.Kind == registry.Failing):
+	case v.Cause == record.CauseRefused && (isStrict || now.Sub(t.refused) >= arrival),
+		v.Cause == record.CauseLoad, v.Cause == record.CauseExit, v.Kind == record.Stopped && !v.OK,
+		isStrict && (v.Cause == record.CauseRestart || v.Cause == record.CauseDependency || restart != "" && v.Kind == record.Failing):
 		return false, &v
 	case isStrict && restart != "":
-		v.Kind, v.OK, v.Cause, v.Reason = registry.Failing, false, registry.CauseRestart, restart
+		v.Kind, v.OK, v.Cause, v.Reason = record.Failing, false, record.CauseRestart, restart
 		return false, &v
 	case !Works(v):
 		return false, nil
 	case t.good.IsZero():
 		t.good = now
 	}
-	return v.Kind != registry.Working || now.Sub(t.good) >= t.Grace, nil
+	return v.Kind != record.Working || now.Sub(t.good) >= t.Grace, nil
 }
 
 // Next returns when the result can change without a new verdict. The time may be in the past.
@@ -81,7 +81,7 @@ func (t *Trial) Next() time.Time {
 }
 
 // Grace returns the time for which a unit must work without a restart.
-func Grace(u registry.Unit) time.Duration { return cmp.Or(u.Options.HealthGrace, DefaultGrace) }
+func Grace(u record.Unit) time.Duration { return cmp.Or(u.Options.HealthGrace, DefaultGrace) }
 
 // Works reports whether a unit is as desired, and is no job whose result is open.
-func Works(v registry.Verdict) bool { return v.OK && v.Cause != registry.CauseJob }
+func Works(v record.Verdict) bool { return v.OK && v.Cause != record.CauseJob }

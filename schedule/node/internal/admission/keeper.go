@@ -20,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -123,7 +124,7 @@ func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
 	}
 	defer cache.Close()
 	isLocal := func(name string) bool {
-		return slices.ContainsFunc(cache.States(name), func(s registry.UnitState) bool { return s.Machine == cfg.Machine })
+		return slices.ContainsFunc(cache.States(name), func(s record.UnitState) bool { return s.Machine == cfg.Machine })
 	}
 	isLimited := func(name string) bool {
 		u, _ := cache.Unit(name)

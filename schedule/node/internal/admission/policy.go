@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -39,7 +39,7 @@ type server struct {
 //
 // A fixed address stays closed while its unit restarts or gets a new file. Otherwise it would be open from each start of
 // the container until the state has reached all machines.
-func newPolicy(self string, units []registry.Unit, states func(unit string) []registry.UnitState, earlier policy) policy {
+func newPolicy(self string, units []record.Unit, states func(unit string) []record.UnitState, earlier policy) policy {
 	fixed := map[string][]server{}
 	for _, s := range earlier.Servers {
 		if s.IsFixed {
@@ -57,7 +57,7 @@ func newPolicy(self string, units []registry.Unit, states func(unit string) []re
 		own := circlesOf(u, cmp.Or(u.Application, applications[unit.Name(u.Name).Template()]))
 		all := states(u.Name)
 		isOn := func(machine string) bool {
-			return u.Global() || u.Machine == machine || slices.ContainsFunc(all, func(s registry.UnitState) bool { return s.Machine == machine })
+			return u.Global() || u.Machine == machine || slices.ContainsFunc(all, func(s record.UnitState) bool { return s.Machine == machine })
 		}
 		if isOn(self) && unit.Name(u.Name).RunsProcesses() && !unit.Name(u.Name).IsTemplate() {
 			p.addClient(u, own)
@@ -93,7 +93,7 @@ func newPolicy(self string, units []registry.Unit, states func(unit string) []re
 }
 
 // addClient adds the services of a unit. A pod has one for each container.
-func (p policy) addClient(u registry.Unit, circles []string) {
+func (p policy) addClient(u record.Unit, circles []string) {
 	for _, name := range u.Profile.Names {
 		if strings.HasSuffix(name, ".service") {
 			p.Clients[name] = circles
@@ -102,14 +102,14 @@ func (p policy) addClient(u registry.Unit, circles []string) {
 }
 
 // isOnFlannel reports whether a unit has joined the overlay under its own name. Each container of the overlay is on that network.
-func isOnFlannel(u registry.Unit) bool {
+func isOnFlannel(u record.Unit) bool {
 	return slices.ContainsFunc(u.Profile.Networks, func(n unit.Network) bool { return !n.Overlay })
 }
 
 func applicationCircle(name string) string { return "application " + name }
 
 // circlesOf returns the application and the networks of a unit.
-func circlesOf(u registry.Unit, application string) []string {
+func circlesOf(u record.Unit, application string) []string {
 	all := []string{applicationCircle(application)}
 	for _, n := range u.Profile.Networks {
 		all = append(all, "network "+n.Name)
@@ -123,7 +123,7 @@ func circlesOf(u registry.Unit, application string) []string {
 }
 
 // admitted returns the own circles of a unit, and the applications of its Admit=.
-func admitted(u registry.Unit, own []string) []string {
+func admitted(u record.Unit, own []string) []string {
 	all := slices.Clone(own)
 	for _, name := range u.Options.Admit {
 		if name != unit.AdmitOwn {
@@ -134,7 +134,7 @@ func admitted(u registry.Unit, own []string) []string {
 }
 
 // openPorts returns both numbers of each port that a unit has published for all clients.
-func openPorts(u registry.Unit, s unit.State) (open []unit.Port) {
+func openPorts(u record.Unit, s unit.State) (open []unit.Port) {
 	var closed []unit.Port
 	for _, p := range u.Profile.Ports {
 		isKept := s.KeepsPortsPrivate && slices.Contains(u.Options.PrivatePorts, p)

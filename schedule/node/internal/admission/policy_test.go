@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/overlay/nat"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -21,7 +21,7 @@ var (
 	clientAddr  = netip.MustParseAddr("10.88.0.7")
 )
 
-func container(t *testing.T, name, application, machine, lines string) registry.Unit {
+func container(t *testing.T, name, application, machine, lines string) record.Unit {
 	f, err := unit.Parse([]byte("[Container]\nImage=x\n" + lines + "\n"))
 	if err == nil {
 		f, err = f.WithFiles(map[string]string{"wide.network": "[Network]\nDriver=overlay\n"})
@@ -29,7 +29,7 @@ func container(t *testing.T, name, application, machine, lines string) registry.
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := registry.Unit{Name: name, Application: application, Machine: machine}.WithFile(f)
+	u, err := record.Unit{Name: name, Application: application, Machine: machine}.WithFile(f)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,12 +37,12 @@ func container(t *testing.T, name, application, machine, lines string) registry.
 }
 
 // statesOf has a state on m2 for one unit.
-func statesOf(name string, s unit.State) func(string) []registry.UnitState {
-	return func(other string) []registry.UnitState {
+func statesOf(name string, s unit.State) func(string) []record.UnitState {
+	return func(other string) []record.UnitState {
 		if other != name {
 			return nil
 		}
-		return []registry.UnitState{{Unit: name, Machine: "m2", State: s}}
+		return []record.UnitState{{Unit: name, Machine: "m2", State: s}}
 	}
 }
 
@@ -75,7 +75,7 @@ func TestAServerAdmitsItsApplicationItsNetworksAndThoseThatItNames(t *testing.T)
 		{"all", "pay", "[X-Fleet]\nAdmit=all", "blog", "", true, true},
 		{"a file of an earlier release", "pay", "", "blog", "", true, true},
 	} {
-		units := []registry.Unit{
+		units := []record.Unit{
 			container(t, "db.container", c.serverOf, "m2", c.serverLines),
 			container(t, "web@.container", c.clientOf, "", c.clientLines),
 			container(t, "web@1.container", "", "m1", c.clientLines),
@@ -90,7 +90,7 @@ func TestAServerAdmitsItsApplicationItsNetworksAndThoseThatItNames(t *testing.T)
 
 func TestOnlyAPortThatIsPublishedForAllStaysOpen(t *testing.T) {
 	ports := "PublishPort=" + strings.Join([]string{"2525:25", "127.0.0.1:8080:80", "5432:5432"}, "\nPublishPort=")
-	units := []registry.Unit{container(t, "db.container", "pay", "m2", ports+"\n[X-Fleet]\nAdmit=own\nPrivatePorts=yes")}
+	units := []record.Unit{container(t, "db.container", "pay", "m2", ports+"\n[X-Fleet]\nAdmit=own\nPrivatePorts=yes")}
 	for isPublic, want := range map[bool]string{false: "[2525 25 5432]", true: "[2525 25]"} {
 		p := newPolicy("m1", units, statesOf("db.container", unit.State{Private: privateAddr, KeepsPortsPrivate: isPublic}), policy{})
 		if got := fmt.Sprint(p.Servers[0].Open); got != want {
@@ -102,7 +102,7 @@ func TestOnlyAPortThatIsPublishedForAllStaysOpen(t *testing.T) {
 func TestAPrivateAddressStaysClosedWhileItsUnitOrTheDaemonRestarts(t *testing.T) {
 	db := container(t, "db.container", "pay", "m2", "[X-Fleet]\nAdmit=own")
 	file := filepath.Join(t.TempDir(), "policy")
-	if err := newPolicy("m1", []registry.Unit{db}, statesOf(db.Name, unit.State{Private: privateAddr}), policy{}).save(file); err != nil {
+	if err := newPolicy("m1", []record.Unit{db}, statesOf(db.Name, unit.State{Private: privateAddr}), policy{}).save(file); err != nil {
 		t.Fatal(err)
 	}
 	earlier, _ := readPolicy(file)
@@ -110,14 +110,14 @@ func TestAPrivateAddressStaysClosedWhileItsUnitOrTheDaemonRestarts(t *testing.T)
 	moved.Machine = "m3"
 	for _, c := range []struct {
 		kind   string
-		units  []registry.Unit
+		units  []record.Unit
 		isOpen bool
 	}{
-		{"it restarts", []registry.Unit{db}, false},
-		{"it has moved", []registry.Unit{moved}, true},
+		{"it restarts", []record.Unit{db}, false},
+		{"it has moved", []record.Unit{moved}, true},
 		{"it is destroyed", nil, true},
-		{"an earlier name has the address", []registry.Unit{heir, db}, true},
-		{"a later name has the address", []registry.Unit{db, heir}, true},
+		{"an earlier name has the address", []record.Unit{heir, db}, true},
+		{"a later name has the address", []record.Unit{db, heir}, true},
 	} {
 		p := newPolicy("m1", c.units, statesOf(heir.Name, unit.State{Private: privateAddr}), earlier)
 		if got := reaches(p.admission(nil), privateAddr); got != c.isOpen {

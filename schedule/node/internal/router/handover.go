@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // HandoverPath is the route of ServeHandover. A planned move of a floating address loses no connection:
@@ -199,7 +199,7 @@ func (r *Router) checkIdle(ctx context.Context) error {
 		}
 	}
 	for _, s := range r.current().Services {
-		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !b.Standby || b.Machine != r.cfg.Self.ID }) {
+		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b record.Backend) bool { return !b.Standby || b.Machine != r.cfg.Self.ID }) {
 			if n, err := r.connectionsOf(ctx, b); n > 0 || err != nil {
 				return errors.Join(fmt.Errorf("%s has %d connections", b.Unit, n), err)
 			}

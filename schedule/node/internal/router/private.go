@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -63,7 +64,7 @@ func PrivateConnections(ctx context.Context, addr netip.AddrPort) (int, error) {
 }
 
 // connectionsOf counts the open connections of a backend on this machine.
-func (r *Router) connectionsOf(ctx context.Context, b registry.Backend) (int, error) {
+func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, error) {
 	if b.Private {
 		return PrivateConnections(ctx, b.Addr)
 	}
@@ -72,7 +73,7 @@ func (r *Router) connectionsOf(ctx context.Context, b registry.Backend) (int, er
 
 // Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
 // and the address of its tunnel. Only one goroutine may call it.
-func (r *Router) Forward(own []quadlet.Forward, active []registry.Unit, tunnel netip.Addr) error {
+func (r *Router) Forward(own []quadlet.Forward, active []record.Unit, tunnel netip.Addr) error {
 	p := nat.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
 		p.Forwards = append(p.Forwards, nat.Forward(f))
@@ -86,7 +87,7 @@ func (r *Router) Forward(own []quadlet.Forward, active []registry.Unit, tunnel n
 }
 
 // webPorts returns the ports of the machine that are targets of Host=.
-func webPorts(units []registry.Unit) (ports []uint16) {
+func webPorts(units []record.Unit) (ports []uint16) {
 	for _, u := range units {
 		for _, route := range u.Routes() {
 			if route.Host != "" && !route.Private && u.Profile.Ports == nil {

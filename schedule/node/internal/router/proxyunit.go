@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -38,7 +38,7 @@ func ProxyFile(addrs []netip.Addr, h ACME) (*unit.File, error) {
 
 // StableProxyFile returns the file of ProxyUnit for a cluster with SettingsSecret. That is the file of the present
 // unit, if it has the same addresses. present may be the zero Unit.
-func StableProxyFile(addrs []netip.Addr, present registry.Unit) (*unit.File, error) {
+func StableProxyFile(addrs []netip.Addr, present record.Unit) (*unit.File, error) {
 	f, err := proxyFile(addrs, [2]string{settingsKey, SettingsSecret})
 	if err != nil || !IsProxy(present) {
 		return f, err
@@ -54,12 +54,12 @@ func StableProxyFile(addrs []netip.Addr, present registry.Unit) (*unit.File, err
 const settingsKey = "Settings"
 
 // hasOldFile reports whether the file of ProxyUnit is from before SettingsLevel.
-func hasOldFile(u registry.Unit) bool { return u.File.Value(deploy.OwnSection, settingsKey) == "" }
+func hasOldFile(u record.Unit) bool { return u.File.Value(deploy.OwnSection, settingsKey) == "" }
 
 // usesAllMachines reports whether u is ProxyUnit, is launched, and has no floating address.
-func usesAllMachines(u registry.Unit) bool {
+func usesAllMachines(u record.Unit) bool {
 	isFloating := func(r unit.Route) bool { return r.Addr.IsValid() }
-	return IsProxy(u) && u.DesiredState == registry.Launched && !slices.ContainsFunc(u.Options.Routes, isFloating)
+	return IsProxy(u) && u.DesiredState == record.Launched && !slices.ContainsFunc(u.Options.Routes, isFloating)
 }
 
 // proxyFile adds the settings, each a key and a value, unless the value is empty.
@@ -107,20 +107,20 @@ Ports=%d %d
 }
 
 // ReadACME returns the ACME settings in the file of a unit, or nil if it is not ProxyUnit, or is stopped.
-func ReadACME(u registry.Unit) *ACME {
-	if !IsProxy(u) || u.DesiredState != registry.Launched {
+func ReadACME(u record.Unit) *ACME {
+	if !IsProxy(u) || u.DesiredState != record.Launched {
 		return nil
 	}
 	return new(ACMEInFile(u))
 }
 
 // ACMEInFile returns the ACME settings in the file of ProxyUnit, also if it is stopped.
-func ACMEInFile(u registry.Unit) ACME {
+func ACMEInFile(u record.Unit) ACME {
 	_, files := u.File.SplitFiles()
 	return ACME{Email: u.File.Value(deploy.OwnSection, "Email"), Directory: u.File.Value(deploy.OwnSection, "Directory"), Roots: files["roots.pem"]}
 }
 
 // IsProxy tells ProxyUnit from a user's unit with its name.
-func IsProxy(u registry.Unit) bool {
+func IsProxy(u record.Unit) bool {
 	return u.Name == ProxyUnit && u.File != nil && u.File.Value(deploy.OwnSection, "Command") == "https"
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -32,15 +32,15 @@ const (
 )
 
 // isProxyPort reports whether a service is a port of the proxies on all machines.
-func isProxyPort(s registry.Service) bool {
+func isProxyPort(s record.Service) bool {
 	return isOfProxy(s) && s.Host == "" && !s.Addr.IsValid()
 }
 
-func isOfProxy(s registry.Service) bool { return s.Owner == unit.Name(ProxyUnit).Prefix() }
+func isOfProxy(s record.Service) bool { return s.Owner == unit.Name(ProxyUnit).Prefix() }
 
 // realPorts returns the value for t.RealPorts. proxy is ProxyUnit, or the zero Unit. The table lacks a port of
 // the proxy if another unit has it.
-func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy registry.Unit) (all []traffic.RealPort) {
+func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy record.Unit) (all []traffic.RealPort) {
 	if !usesAllMachines(proxy) {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy registry.
 		return nil
 	}
 	for _, route := range proxy.Options.Routes {
-		isServed := slices.ContainsFunc(t.Services, func(s registry.Service) bool { return isProxyPort(s) && s.Port == route.Port })
+		isServed := slices.ContainsFunc(t.Services, func(s record.Service) bool { return isProxyPort(s) && s.Port == route.Port })
 		if isServed {
 			all = append(all, traffic.RealPort{Port: route.Port, Translated: hasOldFile(proxy) && r.needsTranslation(route)})
 		}

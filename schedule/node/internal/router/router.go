@@ -30,6 +30,7 @@ import (
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -171,7 +172,7 @@ func (r *Router) follow(ctx context.Context) {
 		if isNeeded || slices.ContainsFunc(changes.Units, func(name string) bool { u, _ := cache.Unit(name); return u.Options.Routes != nil }) {
 			services := cache.Services()
 			if cache.Repository().History.Drill { // the floating addresses belong to the old cluster
-				services = slices.DeleteFunc(slices.Clone(services), func(s registry.Service) bool { return s.Addr.IsValid() })
+				services = slices.DeleteFunc(slices.Clone(services), func(s record.Service) bool { return s.Addr.IsValid() })
 			}
 			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -69,7 +70,7 @@ func (s secrets) List(ctx context.Context, prefix string) (map[string][]byte, er
 
 // isDamaged reports whether a retry cannot help to read a secret.
 func isDamaged(err error) bool {
-	_, isInvalid := errors.AsType[*registry.InvalidError](err)
+	_, isInvalid := errors.AsType[*record.InvalidError](err)
 	return isInvalid
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,7 +28,7 @@ func TestNoMachineTriesAProxyThatMayBeOfAnEarlierRelease(t *testing.T) {
 		r.https.wanted.Store(new(httpsState))
 		r.table.Store(&traffic.Table{
 			Machines: []traffic.Machine{{ID: "m1"}, {ID: "m2"}},
-			Services: []registry.Service{
+			Services: []record.Service{
 				{Frontend: unit.Frontend{Port: httpsPort}, Owner: unit.Name(ProxyUnit).Prefix()},
 				{Frontend: unit.Frontend{Host: "shop.test"}},
 			},

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -71,8 +71,8 @@ func (r *Router) dismissClients(ctx context.Context) {
 }
 
 // OpenPorts returns the ports of users' units that name no clients.
-func (r *Router) OpenPorts() []registry.Service {
-	return slices.DeleteFunc(slices.Clone(r.current().Services), func(s registry.Service) bool {
+func (r *Router) OpenPorts() []record.Service {
+	return slices.DeleteFunc(slices.Clone(r.current().Services), func(s record.Service) bool {
 		return s.Host != "" || s.AllowFrom != nil || s.Owner == unit.Name(ProxyUnit).Prefix() && r.https.wanted.Load() != nil
 	})
 }

@@ -1,4 +1,4 @@
-package registry
+package layout
 
 import (
 	"cmp"
@@ -10,59 +10,13 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// Tie says that two units need one machine.
-type Tie struct {
-	Unit  string `json:"unit"`
-	Other string `json:"other"`
-	// Key and Value are the setting of Unit that makes the tie, such as Network=app.network.
-	Key   string   `json:"key"`
-	Value string   `json:"value"`
-	State TieState `json:"state"`
-	// Reason says why the tie does not hold.
-	Reason string `json:"reason,omitempty"`
-}
-
-// TieState says whether the units of a Tie share a machine.
-type TieState string
-
-// The states of a tie.
-const (
-	TieHolds     TieState = "holds"
-	TieOverruled TieState = "overruled" // a rule of the files keeps the units apart
-	TieLegacy    TieState = "legacy"    // a version without ties has placed them apart, and they stay there
-	TieBroken    TieState = "broken"    // their data or a lack of room keeps them apart, or a rule parts a Compose service from its depends_on
-)
-
-// String describes the tie.
-func (t Tie) String() string {
-	text := fmt.Sprintf("%s and %s need one machine because of %s=%s", t.Unit, t.Other, t.Key, t.Value)
-	if t.State != TieHolds {
-		text += ", but " + t.Reason
-	}
-	return text
-}
-
-// Advice says how to loosen the tie.
-func (t Tie) Advice() string {
-	switch {
-	case t.Key == "Unit":
-		return "systemd starts only a unit of the same machine"
-	case unit.Link{Key: t.Key}.IsRequired():
-		return fmt.Sprintf("to let them run apart, replace %s= by Wants= in %s", t.Key, t.Unit)
-	case t.Key == "Network" && pathpkg.Ext(t.Value) == ".network":
-		return fmt.Sprintf("to let them run apart, set Driver=overlay in %s; if they need not reach each other, add Untie=%[1]s to [X-Fleet] of %s", t.Value, t.Unit)
-	case strings.Contains(t.Value, " "):
-		t.Value = t.Other
-	}
-	return fmt.Sprintf("to let them run apart, add Untie=%s to [X-Fleet] of %s", t.Value, t.Unit)
-}
-
 // sharer is a unit with its link to a network, a volume or another unit. That other unit has no link.
 type sharer struct {
-	*member
+	*Member
 	link     unit.Link
 	readOnly bool
 }
@@ -72,7 +26,7 @@ func (s sharer) isOld() bool { return s.link.Name == "" || s.Stored.Provenance.I
 // isProposed reports whether the link is only in the next file of the unit. It then moves no running unit,
 // except to a new volume as soon as the engine has accepted the file.
 func (s sharer) isProposed() bool {
-	return s.Rollout != nil && (s.Rollout.State == RolloutPending || s.link.Key != "Volume") &&
+	return s.Rollout != nil && (s.Rollout.State == record.RolloutPending || s.link.Key != "Volume") &&
 		s.link.Name != "" && !slices.Contains(stored.LinkNames(s.Profile.Links), s.link.Name)
 }
 
@@ -82,54 +36,54 @@ func volumeLink(v unit.Volume) unit.Link {
 
 // tieAll does step 2 of NewLayout.
 func (l *Layout) tieAll() {
-	var active []*member
-	named := map[string]*member{}
-	for _, m := range l.sorted {
+	var active []*Member
+	named := map[string]*Member{}
+	for _, m := range l.Sorted {
 		for _, name := range m.links.Names {
 			if m.isActive() {
 				named[name] = m
 			}
 		}
-		if m.group != nil && m.blocked == "" {
+		if m.Group != nil && m.blocked == "" {
 			active = append(active, m)
 		}
 	}
 	for _, m := range active {
 		for _, name := range m.Options.MachineOf {
-			if peer := l.members[name]; peer != nil && peer.group != nil && twoHomes(m.group, peer.group) == "" {
-				merge(m.group, peer.group)
+			if peer := l.Members[name]; peer != nil && peer.Group != nil && twoHomes(m.Group, peer.Group) == "" {
+				merge(m.Group, peer.Group)
 			}
 		}
 	}
-	for _, m := range l.sorted {
+	for _, m := range l.Sorted {
 		for _, link := range m.links.Needs {
 			other := named[link.Name]
-			if other != nil && link.IsTrigger() && m.DesiredState == Launched && other.Profile.Service == link.Name {
+			if other != nil && link.IsTrigger() && m.DesiredState == record.Launched && other.Profile.Service == link.Name {
 				other.trigger = m.Name
 			}
-			if other != nil && other.group != nil && m.group != nil && m.blocked+other.blocked == "" {
-				l.Ties = append(l.Ties, l.tie(sharer{member: m, link: link}, sharer{member: other})...)
+			if other != nil && other.Group != nil && m.Group != nil && m.blocked+other.blocked == "" {
+				l.Ties = append(l.Ties, l.tie(sharer{Member: m, link: link}, sharer{Member: other})...)
 			}
 		}
 	}
 	volumes, others := map[string][]sharer{}, map[string][]sharer{}
 	for _, m := range active {
 		for _, v := range m.links.Volumes {
-			if link := volumeLink(v); !m.isFree() && !m.unties(link) {
+			if link := volumeLink(v); !m.IsFree() && !m.Unties(link) {
 				volumes[v.Name] = append(volumes[v.Name], sharer{m, link, v.ReadOnly})
 			}
 		}
 		for _, link := range m.links.Shares {
-			if !m.unties(link) {
-				others[link.Key+link.Name] = append(others[link.Key+link.Name], sharer{member: m, link: link})
+			if !m.Unties(link) {
+				others[link.Key+link.Name] = append(others[link.Key+link.Name], sharer{Member: m, link: link})
 			}
 		}
 	}
 	l.tieSharers(volumes)
 	l.tieSharers(others)
 	l.tieDependents(active)
-	seen := map[Tie]bool{} // the old and the new file of a rollout repeat links
-	l.Ties = slices.DeleteFunc(l.Ties, func(t Tie) (repeated bool) {
+	seen := map[record.Tie]bool{} // the old and the new file of a rollout repeat links
+	l.Ties = slices.DeleteFunc(l.Ties, func(t record.Tie) (repeated bool) {
 		repeated, seen[t] = seen[t], true
 		return repeated
 	})
@@ -137,16 +91,16 @@ func (l *Layout) tieAll() {
 
 // tieDependents compares each Compose service with the services that it waits for. tieSharers may have compared
 // neither with the other.
-func (l *Layout) tieDependents(active []*member) {
+func (l *Layout) tieDependents(active []*Member) {
 	for _, m := range active {
 		for _, d := range m.Profile.Compose.DependsOn {
-			other := l.members[d.Unit]
-			if other == nil || other.group == nil || other.group == m.group || other.blocked != "" {
+			other := l.Members[d.Unit]
+			if other == nil || other.Group == nil || other.Group == m.Group || other.blocked != "" {
 				continue
 			}
 			for _, link := range m.links.Shares {
 				if link.Key == "Network" && slices.Contains(other.links.Shares, link) {
-					l.Ties = append(l.Ties, l.tie(sharer{member: m, link: link}, sharer{member: other, link: link})...)
+					l.Ties = append(l.Ties, l.tie(sharer{Member: m, link: link}, sharer{Member: other, link: link})...)
 				}
 			}
 		}
@@ -190,14 +144,14 @@ func (l *Layout) tieUsers(users []sharer) {
 	onMachine := map[string][]sharer{}
 	siblings := map[string][]sharer{} // heads on a network by template
 	for _, s := range users {
-		var ties []Tie
+		var ties []record.Tie
 		joined := false
-		for _, head := range slices.Concat(onMachine[cmp.Or(s.home, s.Machine)], heads[:min(len(heads), maxAttempts)]) {
-			if s.link.Key == "Network" && sameTemplate(s.member, head.member) {
+		for _, head := range slices.Concat(onMachine[cmp.Or(s.Home, s.Machine)], heads[:min(len(heads), maxAttempts)]) {
+			if s.link.Key == "Network" && sameTemplate(s.Member, head.Member) {
 				continue
 			}
 			result := l.tie(s, head)
-			if joined = s.group == head.group; joined || ties == nil {
+			if joined = s.Group == head.Group; joined || ties == nil {
 				ties = result
 			}
 			if template := unit.Name(head.Name).Template(); joined {
@@ -211,8 +165,8 @@ func (l *Layout) tieUsers(users []sharer) {
 		if l.Ties = append(l.Ties, ties...); joined || s.readOnly {
 			continue
 		}
-		if heads = append(heads, s); s.home+s.Machine != "" {
-			onMachine[cmp.Or(s.home, s.Machine)] = []sharer{s}
+		if heads = append(heads, s); s.Home+s.Machine != "" {
+			onMachine[cmp.Or(s.Home, s.Machine)] = []sharer{s}
 		}
 		if template := unit.Name(s.Name).Template(); template != "" && s.link.Key == "Network" {
 			siblings[template] = append(siblings[template], s)
@@ -221,54 +175,54 @@ func (l *Layout) tieUsers(users []sharer) {
 }
 
 // tie joins the groups of two units if it can. It returns the tie, unless there is none.
-func (l *Layout) tie(s, other sharer) []Tie {
-	if s.member == other.member || untied(s.member, other.member, s.link) || (s.isProposed() || other.isProposed()) && runApart(s.group, other.group) {
+func (l *Layout) tie(s, other sharer) []record.Tie {
+	if s.Member == other.Member || Untied(s.Member, other.Member, s.link) || (s.isProposed() || other.isProposed()) && runApart(s.Group, other.Group) {
 		return nil
 	}
-	t := Tie{Unit: s.Name, Other: other.Name, Key: s.link.Key, Value: s.link.Source, State: TieHolds}
-	if s.group != other.group {
+	t := record.Tie{Unit: s.Name, Other: other.Name, Key: s.link.Key, Value: s.link.Source, State: record.TieHolds}
+	if s.Group != other.Group {
 		t.State, t.Reason = l.obstacle(s, other)
 	}
-	if t.State == TieOverruled && s.cannotWorkWithout(other) {
-		t.State = TieBroken
+	if t.State == record.TieOverruled && s.cannotWorkWithout(other) {
+		t.State = record.TieBroken
 	}
-	if t.State == TieHolds {
-		merge(s.group, other.group).tied = true
+	if t.State == record.TieHolds {
+		merge(s.Group, other.Group).tied = true
 	}
-	return []Tie{t}
+	return []record.Tie{t}
 }
 
-func (l *Layout) obstacle(s, other sharer) (TieState, string) {
-	a, b := s.group, other.group
-	for _, m := range a.members {
-		for _, n := range b.members {
-			if rule := l.excludes(m, n, s.link); rule != "" {
-				return TieOverruled, fmt.Sprintf("%s keeps %s and %s apart", rule, m.Name, n.Name)
+func (l *Layout) obstacle(s, other sharer) (record.TieState, string) {
+	a, b := s.Group, other.Group
+	for _, m := range a.Members {
+		for _, n := range b.Members {
+			if rule := l.Excludes(m, n, s.link); rule != "" {
+				return record.TieOverruled, fmt.Sprintf("%s keeps %s and %s apart", rule, m.Name, n.Name)
 			}
 		}
 	}
 	// Units that require each other cannot have worked apart.
 	if s.isOld() && other.isOld() && !s.link.IsRequired() && (runApart(a, b) || twoHomes(a, b) != "") {
-		return TieLegacy, "an older version has placed them apart"
+		return record.TieLegacy, "an older version has placed them apart"
 	}
 	if reason := twoHomes(a, b); reason != "" {
-		return TieBroken, reason
+		return record.TieBroken, reason
 	}
-	if homed := cmp.Or(a.homed, b.homed); homed != nil {
-		_, up := l.machines[homed.home]
-		for _, m := range slices.Concat(a.members, b.members) {
+	if homed := cmp.Or(a.Homed, b.Homed); homed != nil {
+		_, up := l.Machines[homed.Home]
+		for _, m := range slices.Concat(a.Members, b.Members) {
 			// The labels of a machine that is down are unknown, so a unit that runs elsewhere stays there.
 			hasRule := m.Options.MachineID != "" || len(m.Options.MachineMetadata) > 0 || len(m.Options.Require) > 1
-			if m.group.homed == nil && len(l.allowed(m)) > 0 && (up && !l.allowed(m)[homed.home] || !up && hasRule && l.allowed(m)[m.Machine]) {
-				return TieOverruled, fmt.Sprintf("%s, and the rules of %s exclude that machine", homed.whyHome(), m.Name)
+			if m.Group.Homed == nil && len(l.allowed(m)) > 0 && (up && !l.allowed(m)[homed.Home] || !up && hasRule && l.allowed(m)[m.Machine]) {
+				return record.TieOverruled, fmt.Sprintf("%s, and the rules of %s exclude that machine", homed.whyHome(), m.Name)
 			}
 		}
 	}
-	return TieHolds, ""
+	return record.TieHolds, ""
 }
 
-// excludes returns the rule that forbids two units to share a machine, or "".
-func (l *Layout) excludes(m, n *member, link unit.Link) string {
+// Excludes returns the rule that forbids two units to share a machine, or "".
+func (l *Layout) Excludes(m, n *Member, link unit.Link) string {
 	a, b := &m.Options, &n.Options
 	isSpread := schedule.GroupOf(m.Name, a.SpreadGroup) == schedule.GroupOf(n.Name, b.SpreadGroup)
 	isTogether := m.Machine != "" && m.Machine == n.Machine
@@ -301,40 +255,40 @@ func (l *Layout) excludes(m, n *member, link unit.Link) string {
 
 // runApart reports whether joining two groups would move a unit of one because of the other.
 func runApart(a, b *group) bool {
-	return slices.ContainsFunc(a.members, func(m *member) bool {
-		return m.Machine != "" && slices.ContainsFunc(b.members, func(n *member) bool { return n.Machine != "" && n.Machine != m.Machine })
+	return slices.ContainsFunc(a.Members, func(m *Member) bool {
+		return m.Machine != "" && slices.ContainsFunc(b.Members, func(n *Member) bool { return n.Machine != "" && n.Machine != m.Machine })
 	})
 }
 
 func twoHomes(a, b *group) string {
-	if a.homed == nil || b.homed == nil || a.homed.home == b.homed.home {
+	if a.Homed == nil || b.Homed == nil || a.Homed.Home == b.Homed.Home {
 		return ""
 	}
-	return fmt.Sprintf("%s is bound to %s and %s to %s, see fleetctl volume list", a.homed.Name, a.homed.host, b.homed.Name, b.homed.host)
+	return fmt.Sprintf("%s is bound to %s and %s to %s, see fleetctl volume list", a.Homed.Name, a.Homed.host, b.Homed.Name, b.Homed.host)
 }
 
 func merge(a, b *group) *group {
-	if len(a.members) < len(b.members) {
+	if len(a.Members) < len(b.Members) {
 		a, b = b, a
 	}
 	if a != b {
-		a.members, a.homed, a.tied = append(a.members, b.members...), cmp.Or(a.homed, b.homed), a.tied || b.tied
-		for _, m := range b.members {
-			m.group = a
+		a.Members, a.Homed, a.tied = append(a.Members, b.Members...), cmp.Or(a.Homed, b.Homed), a.tied || b.tied
+		for _, m := range b.Members {
+			m.Group = a
 		}
 	}
 	return a
 }
 
-func (m *member) unties(link unit.Link) bool {
+func (m *Member) Unties(link unit.Link) bool {
 	return matchesAny(m.links.Untie, link.Source, link.Name)
 }
 
-func untied(m, other *member, link unit.Link) bool {
-	return m.unties(link) || other.unties(link) || matchesAny(m.links.Untie, other.links.Names...) || matchesAny(other.links.Untie, m.links.Names...)
+func Untied(m, other *Member, link unit.Link) bool {
+	return m.Unties(link) || other.Unties(link) || matchesAny(m.links.Untie, other.links.Names...) || matchesAny(other.links.Untie, m.links.Names...)
 }
 
-func sameTemplate(m, n *member) bool {
+func sameTemplate(m, n *Member) bool {
 	template := unit.Name(m.Name).Template()
 	return template != "" && template == unit.Name(n.Name).Template()
 }

@@ -1,31 +1,32 @@
-package registry
+package layout
 
 import (
 	"cmp"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// Wishes returns the rules that the units of one machine ask for, with the ID of the record that should have them.
+// DesiredGroups returns the rules that the units of one machine ask for, with the ID of the record that should have them.
 // Units belong together if they are tied, or write volumes of one record. Without Copies, their volumes must leave
 // the pool.
 //
 // If none of these units has Copies=, a tie counts only inside an application, or between users of one volume. So a
 // restore for one application leaves alone the others behind the same proxy.
-func (all VolumeGroups) Wishes(machine Machine, units []Unit) (desired []VolumeGroup) {
-	units = slices.SortedFunc(slices.Values(units), func(a, b Unit) int { return cmp.Compare(a.Name, b.Name) })
-	gr := grouper{groups: all, layout: NewLayout(units, []Machine{machine}, nil), records: map[string][]string{}}
+func DesiredGroups(all record.VolumeGroups, machine record.Machine, units []record.Unit) (desired []record.VolumeGroup) {
+	units = slices.SortedFunc(slices.Values(units), func(a, b record.Unit) int { return cmp.Compare(a.Name, b.Name) })
+	gr := grouper{groups: all, layout: New(units, []record.Machine{machine}, nil), records: map[string][]string{}}
 	var names []string
-	for _, u := range gr.layout.sorted {
+	for _, u := range gr.layout.Sorted {
 		names = append(names, u.Name)
 		for _, v := range u.Profile.Volumes {
-			if id := all.Of(v.Name, machine.ID).ID; id != "" && !v.ReadOnly && !u.isFree() {
+			if id := all.Of(v.Name, machine.ID).ID; id != "" && !v.ReadOnly && !u.IsFree() {
 				gr.records[u.Name] = append(gr.records[u.Name], id)
 			}
 		}
 	}
-	for _, tied := range gr.partition(names, func(_, _ *member) bool { return true }) {
+	for _, tied := range gr.partition(names, func(_, _ *Member) bool { return true }) {
 		if want := gr.rulesOf(tied); want.Copies > 0 && !want.Auto {
 			desired = append(desired, want)
 			continue
@@ -41,25 +42,25 @@ func (all VolumeGroups) Wishes(machine Machine, units []Unit) (desired []VolumeG
 
 // grouper has the input of Wishes.
 type grouper struct {
-	groups  VolumeGroups
+	groups  record.VolumeGroups
 	layout  *Layout
 	records map[string][]string // by unit: the IDs of the groups whose volumes it writes
 }
 
 // partition splits some units into those that belong together. A function decides which ties count.
-func (gr grouper) partition(names []string, counts func(a, b *member) bool) (parts [][]string) {
+func (gr grouper) partition(names []string, counts func(a, b *Member) bool) (parts [][]string) {
 	seen := map[string]bool{}
 	for _, first := range names {
 		var part []string
 		for queue := []string{first}; len(queue) > 0; queue = queue[1:] {
-			u := gr.layout.members[queue[0]]
+			u := gr.layout.Members[queue[0]]
 			if seen[u.Name] {
 				continue
 			}
 			seen[u.Name] = true
 			part = append(part, u.Name)
 			for _, other := range gr.layout.Group(u.Name) {
-				if counts(u, gr.layout.members[other]) {
+				if counts(u, gr.layout.Members[other]) {
 					queue = append(queue, other)
 				}
 			}
@@ -76,19 +77,19 @@ func (gr grouper) partition(names []string, counts func(a, b *member) bool) (par
 	return parts
 }
 
-func haveCommonData(a, b *member) bool {
-	return a.application() == b.application() || slices.ContainsFunc(a.Profile.Volumes, func(v unit.Volume) bool {
+func haveCommonData(a, b *Member) bool {
+	return a.ApplicationName() == b.ApplicationName() || slices.ContainsFunc(a.Profile.Volumes, func(v unit.Volume) bool {
 		return !v.ReadOnly && slices.ContainsFunc(b.Profile.Volumes, func(o unit.Volume) bool { return !o.ReadOnly && o.Overlaps(v.Name) })
 	})
 }
 
 // rulesOf returns the rules that some units ask for. The units must belong together.
-func (gr grouper) rulesOf(names []string) (want VolumeGroup) {
+func (gr grouper) rulesOf(names []string) (want record.VolumeGroup) {
 	want.Units = names
 	var ids []string
 	var hasAuto, hasRefusal bool
 	for _, name := range names {
-		o := gr.layout.members[name].Options
+		o := gr.layout.Members[name].Options
 		ids = append(ids, gr.records[name]...)
 		hasAuto = hasAuto || o.AutoPool
 		hasRefusal = hasRefusal || o.NoCopies
@@ -102,7 +103,7 @@ func (gr grouper) rulesOf(names []string) (want VolumeGroup) {
 		want.ID = slices.Min(ids)
 	}
 	g := gr.groups.WithID(want.ID)
-	asker := gr.layout.members[g.Asker]
+	asker := gr.layout.Members[g.Asker]
 	keepsRules := g.Copies > 0 && !g.Auto && !hasRefusal && (asker == nil || asker.Options.Copies > 0)
 	switch {
 	case want.Copies > 0:

@@ -1,4 +1,4 @@
-package registry
+package status
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // This file tells a unit that is down for planned work from a unit that has a problem.
@@ -24,21 +25,21 @@ type work struct {
 }
 
 // workOn returns the planned work on a unit. Work whose record has not changed for too long is stuck, and does not count.
-func workOn(u Unit, now time.Time) (_ work, isRunning bool) {
+func workOn(u record.Unit, now time.Time) (_ work, isRunning bool) {
 	w := work{unit: u.Name}
 	var changed time.Time
 	switch r, m := u.Rollout, u.Move; {
-	case m != nil && m.stopsUnitsOnPurpose():
+	case m != nil && m.StopsUnitsOnPurpose():
 		w.name = string(m.Cause)
-		w.isJudged = m.Phase != MoveRestoring
+		w.isJudged = m.Phase != record.MoveRestoring
 		w.keeps = m.Keeps
 		changed = m.Changed
-	case r != nil && r.State == RolloutUpdating:
+	case r != nil && r.State == record.RolloutUpdating:
 		w.name = "rollout"
 		w.isJudged = true
 		w.keeps = r.Keeps
 		changed = r.Changed
-	case r != nil && r.State == RolloutFailed:
+	case r != nil && r.State == record.RolloutFailed:
 		w.name = "rollback"
 		w.isJudged = u.RollingOut()
 		w.keeps = r.Keeps
@@ -48,20 +49,14 @@ func workOn(u Unit, now time.Time) (_ work, isRunning bool) {
 	return w, now.Before(changed.Add(limit))
 }
 
-// stopsUnitsOnPurpose reports whether the move has begun to stop its units, and is no answer to a fault.
-func (m Move) stopsUnitsOnPurpose() bool {
-	hasBegun := m.Phase != MovePending && m.Phase != MovePreparing && m.Phase != MoveOverlapping
-	return hasBegun && m.Cause != MoveHeal && !m.IsRecovery()
-}
-
 // explains reports whether the verdict on a unit that the work affects is a normal step of that work.
-func (w work) explains(u UnitSummary, v Verdict, now time.Time) bool {
+func (w work) explains(u UnitSummary, v record.Verdict, now time.Time) bool {
 	switch {
-	case v.OK, v.Kind == Starting:
+	case v.OK, v.Kind == record.Starting:
 		return true
-	case v.Kind == Unknown, v.Kind == Unplaced, v.Cause == CauseHung:
+	case v.Kind == record.Unknown, v.Kind == record.Unplaced, v.Cause == record.CauseHung:
 		return false
-	case v.Kind == Unhealthy: // a server fails its check until it listens
+	case v.Kind == record.Unhealthy: // a server fails its check until it listens
 		mayBeStarting := !u.isBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
 		return w.isJudged || mayBeStarting
 	}
@@ -86,7 +81,7 @@ func (o *Overview) excuseWork(now time.Time) {
 	o.addWaitingUnits(affected)
 	for i, u := range o.Units {
 		w, isAffected := affected[u.Name]
-		isUnexplained := func(v Verdict) bool { return !w.explains(u, v, now) }
+		isUnexplained := func(v record.Verdict) bool { return !w.explains(u, v, now) }
 		if !isAffected || u.Problem == "" || slices.ContainsFunc(u.Verdicts, isUnexplained) {
 			continue
 		}
@@ -95,7 +90,7 @@ func (o *Overview) excuseWork(now time.Time) {
 			whose = fmt.Sprintf("the %s of %s", w.name, w.unit)
 		}
 		o.Units[i].Problem = ""
-		o.Notices = append(o.Notices, Notice{
+		o.Notices = append(o.Notices, record.Notice{
 			Code:    code.UnitChanging,
 			Subject: u.Name,
 			Text:    fmt.Sprintf("%s: %s is running; the unit %s", u.Name, whose, cmp.Or(u.Verdict.Reason, "is "+string(u.Verdict.Kind))),
@@ -109,7 +104,7 @@ func (o *Overview) addWaitingUnits(affected map[string]work) {
 	for hasGrown := len(affected) > 0; hasGrown; {
 		hasGrown = false
 		for _, u := range o.Units {
-			if _, isKnown := affected[u.Name]; isKnown || u.Verdict.Kind != Starting {
+			if _, isKnown := affected[u.Name]; isKnown || u.Verdict.Kind != record.Starting {
 				continue
 			}
 			for _, d := range u.Profile.Compose.DependsOn {

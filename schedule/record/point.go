@@ -1,13 +1,13 @@
-package registry
+package record
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -47,10 +47,10 @@ const (
 
 // Command returns the line that makes the group go on with the point. The function returns the name of a machine.
 func (p RecoveryPoint) Command(name func(id string) string) string {
-	volume := shellWord(p.Volume)
+	volume := wording.ShellWord(p.Volume)
 	switch p.Kind {
 	case PointCopy:
-		return fmt.Sprintf("fleetctl volume failover %s %s", volume, shellWord(name(p.Machine)))
+		return fmt.Sprintf("fleetctl volume failover %s %s", volume, wording.ShellWord(name(p.Machine)))
 	case PointUpdate:
 		return fmt.Sprintf("fleetctl volume undo %s --kept %s", volume, p.Name)
 	case PointKept:
@@ -63,20 +63,20 @@ func (p RecoveryPoint) Command(name func(id string) string) string {
 func (p RecoveryPoint) Describe(name func(id string) string) string {
 	switch p.Kind {
 	case PointCopy:
-		return fmt.Sprintf("the copy on %s from %s", name(p.Machine), timeText(p.Time))
+		return fmt.Sprintf("the copy on %s from %s", name(p.Machine), wording.Time(p.Time))
 	case PointUpdate:
 		if p.RetryOf != "" {
-			return fmt.Sprintf("the data on %s from after a failed update, at %s", name(p.Machine), timeText(p.Time))
+			return fmt.Sprintf("the data on %s from after a failed update, at %s", name(p.Machine), wording.Time(p.Time))
 		}
-		return fmt.Sprintf("the data on %s from before the update at %s", name(p.Machine), timeText(p.Time))
+		return fmt.Sprintf("the data on %s from before the update at %s", name(p.Machine), wording.Time(p.Time))
 	case PointKept:
-		return fmt.Sprintf("the kept data on %s from %s", name(p.Machine), timeText(p.Time))
+		return fmt.Sprintf("the kept data on %s from %s", name(p.Machine), wording.Time(p.Time))
 	}
-	return "the backup from " + timeText(p.Time)
+	return "the backup from " + wording.Time(p.Time)
 }
 
-// isAdvisable reports whether advice may lead to the point.
-func (p RecoveryPoint) isAdvisable() bool { return p.Obstacle == "" && !p.SetAside }
+// IsAdvisable reports whether advice may lead to the point.
+func (p RecoveryPoint) IsAdvisable() bool { return p.Obstacle == "" && !p.SetAside }
 
 // RecoveryPoints returns the points of a group, newest first. The backups must have that order. The record knows only
 // the last backup, which stands in if backups is nil. The callback gets a machine ID.
@@ -104,13 +104,6 @@ func (g VolumeGroup) RecoveryPoints(backups []RecoveryPoint, isUp func(machine s
 	}
 	return all
 }
-
-// RecoveryPoints is [VolumeGroup.RecoveryPoints] with the machines of the layout.
-func (l *Layout) RecoveryPoints(g VolumeGroup, backups []RecoveryPoint) []RecoveryPoint {
-	return g.RecoveryPoints(backups, l.isUp)
-}
-
-func (l *Layout) isUp(machine string) bool { return l.checkUp(machine) == nil }
 
 func (g VolumeGroup) copyPoint(h Holder) RecoveryPoint {
 	p := RecoveryPoint{Kind: PointCopy, Time: h.Time, Machine: h.Machine, Snapshot: h.Snapshot}
@@ -184,47 +177,5 @@ func (g VolumeGroup) backupTime() time.Time {
 	return slices.MinFunc(bounds, time.Time.Compare)
 }
 
-// recoveryAdvice returns the next step for a group whose source is lost. It leads to the newest point. The obstacle
-// and the last try are those of a fail-over.
-func (l *Layout) recoveryAdvice(g VolumeGroup, obstacle error, lastTry Move) string {
-	volume := shellWord(g.Volumes[0].Name)
-	points := l.RecoveryPoints(g, nil)
-	var top RecoveryPoint
-	var more string
-	for _, p := range points {
-		if p.isAdvisable() {
-			top = p
-			break
-		}
-		if more == "" && !p.SetAside {
-			more = "\n  The newest point is " + p.Describe(l.MachineName) + ", but " + p.Obstacle + "."
-		}
-	}
-	const goOn = "Bring the data back, or go on with "
-	more += "\n  For all recovery points, see: fleetctl volume points " + volume
-	switch {
-	case top.Kind == PointCopy && obstacle != nil:
-		return fmt.Sprintf("It cannot fail over: %v.\n  %s has a copy from %s. %s, and run: fleetctl volume failover %s",
-			obstacle, l.MachineName(top.Machine), timeText(top.Time), mendingOf(obstacle), volume) + more
-	case top.Kind == PointCopy && lastTry.Message != "":
-		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", volume, lastTry.Describe(l.MachineName)) + more
-	case top.Kind == PointCopy:
-		return fmt.Sprintf(goOn+"the copy from %s: %s", timeText(top.Time), top.Command(l.MachineName)) + more
-	case top.Kind == PointBackup:
-		return fmt.Sprintf(goOn+"the last backup: fleetctl volume restore %s\n  It is from %s.", volume, timeText(top.Time)) + more
-	case top.Kind != "":
-		return goOn + top.Describe(l.MachineName) + ": " + top.Command(l.MachineName) + more
-	case l.repository.Address != "": // the record of a restored cluster may be older than the first backup
-		return goOn + "the last backup: fleetctl volume restore " + volume + more
-	case len(points) > 0:
-		return "Bring the data back. No recovery point is ready for use." + more
-	}
-	return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume forget --help", obstacle)
-}
-
-func mendingOf(obstacle error) string {
-	if errors.Is(obstacle, ErrNoRoom) {
-		return "Move or unload the units that are in the way"
-	}
-	return "Mend this"
-}
+// IsInFuture reports whether the time of the point is after now, so that one of the two clocks is wrong.
+func (p RecoveryPoint) IsInFuture(now time.Time) bool { return IsInFuture(p.Time, now) }

@@ -1,4 +1,4 @@
-package registry
+package layout
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,37 +23,37 @@ type Home struct {
 
 // Home returns the home of a unit.
 func (l *Layout) Home(name string) Home {
-	switch m := l.members[name]; {
+	switch m := l.Members[name]; {
 	case m == nil:
 	case m.blocked != "":
 		return Home{Reason: m.blocked}
-	case m.home != "":
-		return Home{m.home, m.whyHome(), m.adopted}
-	case m.group != nil && m.group.tied && m.group.homed != nil:
-		return Home{Reason: "it is tied to " + m.group.homed.Name + ": " + m.group.homed.whyHome()}
+	case m.Home != "":
+		return Home{m.Home, m.whyHome(), m.adopted}
+	case m.Group != nil && m.Group.tied && m.Group.Homed != nil:
+		return Home{Reason: "it is tied to " + m.Group.Homed.Name + ": " + m.Group.Homed.whyHome()}
 	}
 	return Home{}
 }
 
 // findOwnData finds the volumes that a unit has written before.
-func (l *Layout) findOwnData(m *member, isRecorded bool) {
+func (l *Layout) findOwnData(m *Member, isRecorded bool) {
 	if m.Options.PinFirst && m.Options.LocalVolume == "" && m.Pinned != "" {
-		l.setHome(m, "", Volume{Machine: m.Pinned})
+		l.setHome(m, "", record.Volume{Machine: m.Pinned})
 	}
 	for _, v := range m.Profile.Volumes {
-		var latest, earlier []Volume
+		var latest, earlier []record.Volume
 		isKnown := false
-		for _, c := range l.volumes[v.Name] {
+		for _, c := range l.VolumesByName[v.Name] {
 			switch isKnown = isKnown || c.UsedBy(m.Name); {
 			case c.Forgotten || !c.UsedBy(m.Name):
-			case slices.ContainsFunc(c.Users, func(u VolumeUser) bool { return u.Unit == m.Name && !u.Left }):
+			case slices.ContainsFunc(c.Users, func(u record.VolumeUser) bool { return u.Unit == m.Name && !u.Left }):
 				latest = append(latest, c)
 			default:
 				earlier = append(earlier, c)
 			}
 		}
 		switch {
-		case m.isFree():
+		case m.IsFree():
 		case latest != nil:
 			l.setHome(m, nameInReasons(v), m.choose(latest))
 		case earlier != nil:
@@ -60,7 +61,7 @@ func (l *Layout) findOwnData(m *member, isRecorded bool) {
 		case isKnown || v.ReadOnly:
 		case m.Stored.Provenance.IsOld(v.Name) && m.Machine+m.Pinned != "", m.Pinned != "" && m.Options.LocalVolume != "" && !isRecorded:
 			m.adopted = true
-			l.setHome(m, nameInReasons(v), Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
+			l.setHome(m, nameInReasons(v), record.Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
 		}
 	}
 }
@@ -70,18 +71,18 @@ func (l *Layout) findOwnData(m *member, isRecorded bool) {
 //
 // A path of the host that the unit only reads may exist on many machines. It attracts the unit, but
 // never stops it. If it cannot follow a present writer, their tie says so.
-func (l *Layout) findOthersData(m *member) {
-	if m.isFree() || m.adopted {
+func (l *Layout) findOthersData(m *Member) {
+	if m.IsFree() || m.adopted {
 		return
 	}
 	for _, isWeak := range []bool{false, true} {
 		for _, v := range m.Profile.Volumes {
-			isOwn := slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.UsedBy(m.Name) && !c.Forgotten })
-			if isOwn || isWeak != (v.ReadOnly && !v.IsFolder()) || isWeak && (m.home != "" || m.Stored.Provenance.IsOld(v.Name)) {
+			isOwn := slices.ContainsFunc(l.VolumesByName[v.Name], func(c record.Volume) bool { return c.UsedBy(m.Name) && !c.Forgotten })
+			if isOwn || isWeak != (v.ReadOnly && !v.IsFolder()) || isWeak && (m.Home != "" || m.Stored.Provenance.IsOld(v.Name)) {
 				continue
 			}
-			found := slices.DeleteFunc(l.overlapping(v.Name), func(c Volume) bool {
-				return c.Forgotten || !c.UsedBy(m.Name) && (!c.binds() || l.isKeptFrom(m, volumeLink(v), c)) || isWeak && !l.canFollow(m, c.Machine)
+			found := slices.DeleteFunc(l.overlapping(v.Name), func(c record.Volume) bool {
+				return c.Forgotten || !c.UsedBy(m.Name) && (!c.Binds() || l.isKeptFrom(m, volumeLink(v), c)) || isWeak && !l.canFollow(m, c.Machine)
 			})
 			if len(found) > 0 {
 				l.setHome(m, nameInReasons(v), m.choose(found))
@@ -91,10 +92,10 @@ func (l *Layout) findOthersData(m *member) {
 }
 
 // overlapping returns the records of a volume, of the folders that contain it, and of its parts.
-func (l *Layout) overlapping(name string) []Volume {
-	found := slices.Clone(l.volumes[name])
+func (l *Layout) overlapping(name string) []record.Volume {
+	found := slices.Clone(l.VolumesByName[name])
 	for dir := range parents(name) {
-		found = append(found, l.volumes[dir]...)
+		found = append(found, l.VolumesByName[dir]...)
 	}
 	return append(found, l.below[name]...)
 }
@@ -109,24 +110,24 @@ func parents(name string) iter.Seq[string] {
 	}
 }
 
-func (l *Layout) isKeptFrom(m *member, link unit.Link, c Volume) bool {
-	return m.unties(link) || slices.ContainsFunc(c.Users, func(u VolumeUser) bool {
-		other := l.members[u.Unit]
-		return other != nil && other != m && other.group != nil && (untied(m, other, link) || l.excludes(m, other, link) != "")
+func (l *Layout) isKeptFrom(m *Member, link unit.Link, c record.Volume) bool {
+	return m.Unties(link) || slices.ContainsFunc(c.Users, func(u record.VolumeUser) bool {
+		other := l.Members[u.Unit]
+		return other != nil && other != m && other.Group != nil && (Untied(m, other, link) || l.Excludes(m, other, link) != "")
 	})
 }
 
-func (l *Layout) canFollow(m *member, machine string) bool {
+func (l *Layout) canFollow(m *Member, machine string) bool {
 	if m.Machine != "" {
-		return m.Machine == machine || l.fits(m.group, machine)
+		return m.Machine == machine || l.fits(m.Group, machine)
 	}
-	_, up := l.machines[machine]
+	_, up := l.Machines[machine]
 	return l.allowed(m)[machine] || !up && strings.HasPrefix(machine, m.Options.MachineID)
 }
 
 // choose returns the copy of a volume for which the unit does not have to move, or else the first one.
-func (m *member) choose(copies []Volume) Volume {
-	return copies[max(0, slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == cmp.Or(m.home, m.Machine, m.Pinned) }))]
+func (m *Member) choose(copies []record.Volume) record.Volume {
+	return copies[max(0, slices.IndexFunc(copies, func(c record.Volume) bool { return c.Machine == cmp.Or(m.Home, m.Machine, m.Pinned) }))]
 }
 
 // nameInReasons returns a volume as the user knows it. Commands do not take the name of a .volume file, and
@@ -138,21 +139,21 @@ func nameInReasons(v unit.Volume) string {
 	return v.Source
 }
 
-func (l *Layout) setHome(m *member, data string, c Volume) {
+func (l *Layout) setHome(m *Member, data string, c record.Volume) {
 	host := l.MachineName(c.Machine)
-	if m.home != "" && m.home != c.Machine {
+	if m.Home != "" && m.Home != c.Machine {
 		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), data, host)
 		return
 	}
-	if m.home, m.host, m.data = c.Machine, host, cmp.Or(m.data, data); m.group != nil {
-		m.group.homed = m
+	if m.Home, m.host, m.data = c.Machine, host, cmp.Or(m.data, data); m.Group != nil {
+		m.Group.Homed = m
 	}
-	if id := m.Options.MachineID; m.data != "" && !strings.HasPrefix(m.home, id) {
+	if id := m.Options.MachineID; m.data != "" && !strings.HasPrefix(m.Home, id) {
 		m.blocked = fmt.Sprintf("%s, but it has MachineID=%s", m.whyHome(), id)
 	}
 }
 
-func (m *member) whyHome() string {
+func (m *Member) whyHome() string {
 	if m.data == "" {
 		return "Pin=first in [X-Fleet] binds the unit to " + m.host
 	}

@@ -1,4 +1,4 @@
-package registry
+package record
 
 import (
 	"cmp"
@@ -262,26 +262,4 @@ func (v Verdict) On(machine string) string {
 		text += " on " + machine
 	}
 	return strings.TrimSuffix(text+": "+v.Detail, ": ")
-}
-
-// worst returns the verdict that needs attention first.
-func worst(all []Verdict) Verdict {
-	rank := func(v Verdict) int {
-		switch {
-		case v.OK:
-			return 0
-		case v.Cause == CauseOutdated:
-			return 1
-		case v.Kind == Starting:
-			return 2
-		}
-		return 3
-	}
-	found := all[0]
-	for _, v := range all {
-		if rank(v) > rank(found) {
-			found = v
-		}
-	}
-	return found
 }

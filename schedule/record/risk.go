@@ -1,4 +1,4 @@
-package registry
+package record
 
 import (
 	"slices"
@@ -78,7 +78,7 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		switch {
 		case g.compareData(p, taken) <= 0:
 		case p.Kind != PointCopy || m.Cause == MoveFailover:
-			if p.isAdvisable() {
+			if p.IsAdvisable() {
 				older.Newer = append(older.Newer, p)
 			}
 		case isLost && isUp(p.Machine): // beside intact data, a copy has only what the user wants to leave

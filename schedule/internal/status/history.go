@@ -1,0 +1,105 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
+func recentWork(l *layout.Layout, u UnitSummary) (all []record.Notice) {
+	warn := func(kind record.FindingCode, advice, format string, args ...any) {
+		all = append(all, record.Notice{Code: kind, Subject: u.Name, Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice})
+	}
+	journal := "On that machine, see: journalctl -u " + cmp.Or(u.Profile.Service, u.Name)
+	switch m := u.LastMove(record.MoveHeal); {
+	case m.Phase == "" || m.Units[0] != u.Name || m.Hash != u.Hash.String() || u.DesiredState != record.Launched:
+	case u.Verdict.OK && m.Phase == record.MoveComplete && u.Machine == m.To:
+		warn(code.UnitHealed, journal, "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
+	case !u.Verdict.OK && m.Rounds > 0 && u.Verdict.Kind != record.Unknown && u.Verdict.Kind != record.Unplaced:
+		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often: %s", cmp.Or(m.Message, "it has failed on each machine"))
+	}
+	if m := u.LastMove(record.MoveDrain); u.IsSentBack() && m.Units[0] == u.Name && l.Machines[m.From].State == schedule.Draining {
+		warn(code.UnitNotDrained, "Drain again when it can work elsewhere. See: fleetctl cat "+u.Name, "stays on %s: %s", l.MachineName(m.From), m.Message)
+	}
+	if m := u.LastMove(record.MoveReturn); m.Phase == record.MoveFailed && !m.Dismissed && m.Units[0] == u.Name {
+		warn(code.UnitNotReturned, journal, "could not return to %s after its drain: %s", l.MachineName(m.To), m.Message)
+	}
+	r := u.Rollout
+	if r == nil || r.State != record.RolloutFailed || u.DesiredState != record.Launched {
+		return all
+	}
+	advice := "See: fleetctl rollout status " + u.Name
+	if p, ok := l.Groups.UndoPoint(u.Name, r.New.String(), l.IsUp); ok {
+		advice += fmt.Sprintf("\n  If the update has damaged the data, go back to %s: %s", wording.Time(p.Time), p.Command(l.MachineName))
+		if retry, ok := l.Groups.LastRetry(p); ok && l.IsUp(retry.Machine) {
+			const format = "\n  That is before an earlier failed update. To keep the writes since then, go back only to %s: %s"
+			advice += fmt.Sprintf(format, wording.Time(retry.Time), retry.Command(l.MachineName))
+		}
+	}
+	isAhead := func(m *layout.Member) bool {
+		return m.Hash == r.New && m.Name != u.Name && m.DesiredState == record.Launched
+	}
+	if i := slices.IndexFunc(l.Sorted, isAhead); i >= 0 && r.New != r.Old {
+		warn(code.RolloutFailed, advice, "has an older file than %s, because its rollout has failed", l.Sorted[i].Name)
+	} else if time.Since(r.Failed) < 24*time.Hour {
+		warn(code.RolloutFailed, advice, "has its previous file: %s", r.Message)
+	}
+	return all
+}
+
+// outdatedTemplates finds the templates whose instances have all got another file. A client writes the template
+// last, and may have ended before that.
+func outdatedTemplates(l *layout.Layout) (all []record.Notice) {
+	instances := map[string][]*layout.Member{}
+	for _, m := range l.Sorted {
+		if t := unit.Name(m.Name).Template(); l.Members[t] != nil && t != m.Name && m.DesiredState == record.Launched {
+			instances[t] = append(instances[t], m)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(instances)) {
+		isCurrent := func(m *layout.Member) bool { return m.Rollout == nil || m.Rollout.State != record.RolloutComplete }
+		if slices.ContainsFunc(instances[name], isCurrent) {
+			continue
+		}
+		template, _ := unit.NewFile(layout.ContentOf(l.Members[name].File)) // from a valid file
+		first, _ := unit.NewFile(layout.ContentOf(instances[name][0].File))
+		if h := template.Hash(); first.Hash() != h && instances[name][0].Rollout.Old == h {
+			all = append(all, record.Notice{
+				Code:    code.TemplateOutdated,
+				Subject: name,
+				Text:    name + " has an older file than its instances, and a new instance would get it",
+				Advice:  "Run fleetctl apply again",
+			})
+		}
+	}
+	return all
+}
+
+// failedRun reports a job that waits for its trigger after a failure. systemd forgets that in a move or a
+// reboot. The verdict stays OK, because they have not broken the job.
+func failedRun(l *layout.Layout, u UnitSummary) []record.Notice {
+	run := u.RunOf(u.Hash)
+	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
+		run = last
+	}
+	if !u.Profile.Job || u.Verdict.Kind != record.Waiting || run.IsOpen() || slices.Contains([]string{"", record.JobSucceeded, record.JobReleased, "exec-condition"}, run.Result) {
+		return nil
+	}
+	return []record.Notice{{
+		Code:    code.JobFailed,
+		Subject: u.Name,
+		Text:    fmt.Sprintf("the last run of %s has failed on %s (%s)", u.Name, l.MachineName(run.Machine), run.Result),
+		Advice:  fmt.Sprintf("To repeat it now, run on %s: systemctl start %s", l.MachineName(u.Machine), u.Profile.Service),
+		Problem: run.Result != record.JobInterrupted,
+	}}
+}

@@ -1,0 +1,202 @@
+package status
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Overview tells an operator what runs in the cluster, and why a unit does not.
+type Overview struct {
+	Machines []record.Machine // sorted by ID
+	Units    []UnitSummary    // sorted by name, without templates
+	Notices  []record.Notice  // the findings that do not show in the verdict on a unit
+	Layout   *layout.Layout
+	Services []record.Service
+	// States are all published states, also of destroyed units, sorted by unit and machine.
+	States []record.UnitState
+	Moves  []record.Move // see [Registry.Moves]
+
+	causes int // the first Notices are about data, and may explain why units are down
+}
+
+// UnitSummary is a unit with its states.
+type UnitSummary struct {
+	record.Unit
+	// States has one state for each machine that should have the unit and has reported it.
+	States []record.UnitState
+	// Problem is the reason why the unit does not work as desired, or "". It is also "" while a rollout, its rollback,
+	// a restart or a move keeps the unit down within its limits. Overview.Notices then has the code "unit-changing".
+	Problem string
+	// Verdicts has a verdict for each machine that should have the unit, and at least one. Verdict
+	// is the worst of them.
+	Verdict  record.Verdict
+	Verdicts []record.Verdict
+	// NoStandby tells what the other machines lack, if the unit could fail over but none of them can take it.
+	NoStandby string
+}
+
+// New returns the overview of a cluster whose agents have published the given states.
+func New(l *layout.Layout, all []record.UnitState) Overview {
+	causes := groupNotices(l, time.Now())
+	o := Overview{Layout: l, Notices: slices.Concat(causes, layoutNotices(l), outdatedTemplates(l)), States: all, causes: len(causes)}
+	o.Machines = slices.SortedFunc(maps.Values(l.Machines), func(a, b record.Machine) int { return strings.Compare(a.ID, b.ID) })
+	states := map[string][]record.UnitState{}
+	for _, s := range all {
+		states[s.Unit] = append(states[s.Unit], s)
+	}
+	var units []record.Unit
+	for _, m := range l.Sorted {
+		units = append(units, m.Unit)
+	}
+	o.Services = layout.Services(units, l.Machines, func(name string) []record.UnitState { return states[name] })
+	for _, m := range l.Sorted {
+		if unit.Name(m.Name).IsTemplate() {
+			continue
+		}
+		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
+		s.Application = m.ApplicationName()
+		s.States = slices.DeleteFunc(states[m.Name], func(s record.UnitState) bool { return !m.Global() && s.Machine != m.Machine })
+		switch s.Verdict = worst(s.Verdicts); {
+		case s.Verdict.Cause == record.CauseOutdated: // the problem of the machine stands for its units
+		case s.Verdict.Cause == record.CauseLoad && s.state().Run.Data.Volume == "":
+			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
+		case s.Verdict.Cause == record.CauseExit:
+			failed := s.state()
+			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
+		case s.Verdict.Kind == record.Unplaced:
+			s.Problem = "no machine can run it; " + s.Verdict.Detail
+		case s.Verdict.Kind == record.Unhealthy:
+			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
+			if s.isBusy(s.Verdict) {
+				s.Problem += ": it is busy, or hangs"
+			}
+		case !s.Verdict.OK:
+			s.Problem = s.Verdict.On(o.MachineName(s.Verdict.Machine))
+		}
+		for _, state := range s.States {
+			o.Notices = append(o.Notices, stateNotices(state, o.MachineName(state.Machine))...)
+		}
+		if s.NoStandby = l.WhyNoStandby(m); s.NoStandby != "" {
+			o.Notices = append(o.Notices, record.Notice{
+				Code:    code.UnitNoStandby,
+				Subject: m.Name,
+				Text:    m.Name + ": no second machine can take it: " + s.NoStandby,
+				Advice:  "It would not survive its machine. Give a second machine what it lacks",
+			})
+		}
+		o.Notices = append(append(o.Notices, recentWork(l, s)...), failedRun(l, s)...)
+		o.Units = append(o.Units, s)
+	}
+	o.excuseWork(time.Now())
+	return o
+}
+
+// state returns the state that the Verdict is about, or the zero state.
+func (s UnitSummary) state() record.UnitState { return s.stateOn(s.Verdict.Machine) }
+
+func (s UnitSummary) stateOn(machine string) record.UnitState {
+	if i := slices.IndexFunc(s.States, func(state record.UnitState) bool { return state.Machine == machine }); i >= 0 {
+		return s.States[i]
+	}
+	return record.UnitState{}
+}
+
+// isBusy reports whether the run that a verdict is about has worked, and is now too slow for its check.
+func (s UnitSummary) isBusy(v record.Verdict) bool {
+	return v.Kind == record.Unhealthy && s.stateOn(v.Machine).Run.Serving == record.ServingUnchecked
+}
+
+// MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.
+func (o Overview) MachineName(id string) string {
+	i, found := slices.BinarySearchFunc(o.Machines, id, func(m record.Machine, id string) int { return strings.Compare(m.ID, id) })
+	switch {
+	case o.Layout != nil && o.Layout.MachineNames[id].Name != "":
+		return o.Layout.MachineName(id)
+	case found:
+		return o.Machines[i].Name()
+	}
+	return record.NameOf("", id)
+}
+
+func layoutNotices(l *layout.Layout) (all []record.Notice) {
+	for _, t := range l.Ties {
+		n := record.Notice{
+			Code:    code.TieBroken,
+			Subject: t.Unit + " " + t.Other,
+			Text:    t.String(),
+			Advice:  t.Advice(),
+			Problem: t.State == record.TieBroken,
+		}
+		if !n.Problem {
+			n.Code = code.TieIgnored
+		}
+		if t.State == record.TieLegacy {
+			n.Advice = fmt.Sprintf("to join them, unload and start one that has no data; %s", n.Advice)
+		}
+		if t.State != record.TieHolds {
+			all = append(all, n)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.VolumesByName)) {
+		var hosts []string
+		var users []*layout.Member // one for each copy that is in use
+		link := unit.Link{Key: "Volume", Name: name}
+		for _, c := range l.VolumesByName[name] {
+			var user *layout.Member
+			isOwn := !c.Binds()
+			for _, u := range c.Users {
+				if m := l.Members[u.Unit]; m != nil && !u.Free {
+					isOwn = isOwn || m.Unties(unit.Link{Source: u.Source, Name: name})
+					if m.Machine == c.Machine {
+						user = m
+					}
+				}
+			}
+			if !isOwn {
+				if hosts = append(hosts, l.MachineName(c.Machine)); user != nil {
+					users = append(users, user)
+				}
+			}
+		}
+		if slices.Sort(hosts); len(hosts) > 1 {
+			all = append(all, record.Notice{
+				Code:    code.VolumeSplit,
+				Subject: name,
+				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),
+				Advice:  fmt.Sprintf("to keep one copy, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),
+				Problem: len(users) > 1 && !layout.Untied(users[0], users[1], link) && l.Excludes(users[0], users[1], link) == "",
+			})
+		}
+	}
+	return all
+}
+
+// worst returns the verdict that needs attention first.
+func worst(all []record.Verdict) record.Verdict {
+	rank := func(v record.Verdict) int {
+		switch {
+		case v.OK:
+			return 0
+		case v.Cause == record.CauseOutdated:
+			return 1
+		case v.Kind == record.Starting:
+			return 2
+		}
+		return 3
+	}
+	found := all[0]
+	for _, v := range all {
+		if rank(v) > rank(found) {
+			found = v
+		}
+	}
+	return found
+}

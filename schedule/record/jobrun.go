@@ -1,0 +1,96 @@
+package record
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// JobRun is one run of a job, or the last time at which a Persistent= timer has elapsed. The times are by
+// the clock of the machine.
+type JobRun struct {
+	Machine string `json:"machineID"`
+	Hash    string `json:"hash"` // of the unit file
+	// Result is one of the constants below, or systemd's word for a failure, such as "exit-code".
+	Result   string    `json:"result"`
+	ExitCode int       `json:"exitCode,omitempty"`
+	Started  time.Time `json:"started,omitzero"`
+	Finished time.Time `json:"finished,omitzero"`
+	// Successor is the hash of a file that the unit has got during the run, or "".
+	Successor string `json:"successor,omitempty"`
+}
+
+// Results of a JobRun.
+const (
+	JobClaimed     = "claimed"  // the machine has the right to run a job with Once=yes
+	JobReleased    = "released" // it has given up that right without a run
+	JobRunning     = "running"
+	JobSucceeded   = "success"
+	JobInterrupted = "interrupted" // the job was stopped, or its machine was lost
+	JobWorked      = "worked"      // a Compose service has been healthy, or has run for long
+	TimerStamped   = "stamped"     // the timer has elapsed, or was started for the first time
+)
+
+// IsOpen reports whether the result is still to come.
+func (r JobRun) IsOpen() bool { return r.Result == JobClaimed || r.Result == JobRunning }
+
+// JobPatience is the time for which a drain or a rebalance waits for a running job.
+const JobPatience = 5 * time.Minute
+
+// LastRun returns the last run of the unit, or the zero JobRun. Global units have none.
+func (u Unit) LastRun() JobRun {
+	if len(u.Runs) == 0 {
+		return JobRun{}
+	}
+	return u.Runs[0]
+}
+
+// RunOf is like LastRun, for one file of the unit.
+func (u Unit) RunOf(file unit.Hash) JobRun {
+	if i := slices.IndexFunc(u.Runs, func(r JobRun) bool { return r.Hash == file.String() }); i >= 0 {
+		return u.Runs[i]
+	}
+	return JobRun{}
+}
+
+// EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
+func (u Unit) EndedRuns() (ids []string) {
+	for _, run := range u.Runs {
+		if !run.IsOpen() && !run.Started.IsZero() {
+			ids = append(ids, run.Id())
+		}
+	}
+	return ids
+}
+
+// Id uses the start only to tell the runs of one file apart.
+func (r JobRun) Id() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
+
+// MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
+// a start since it has failed. A Compose service that may end is also due after a request since its success.
+func (u Unit) MayRunOnce() bool {
+	run := u.RunOf(u.Hash)
+	isFinal := run.Result == JobSucceeded && !u.Profile.Compose.MayEnd
+	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.Stored.Runs.Index
+}
+
+// judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.
+func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
+	// Each start of a unit that requires the job also starts the job, whose condition then skips it.
+	willSkip := s.Hash == u.Hash && (s.Sub == "condition" || s.Pending && s.Active == "inactive")
+	switch run := u.RunOf(u.Hash); {
+	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
+		return Verdict{Kind: Finished}
+	case u.Options.Once && v.Kind == Finished && run.IsOpen(): // a loss of the machine would still make it an interrupted one
+		return Verdict{Kind: Starting, Reason: "waits for the record of its run"}
+	case !u.Options.Once || v.Cause != CauseExit && v.Kind != Finished || run.IsOpen() || u.MayRunOnce():
+	case run.Result == JobSucceeded:
+		return Verdict{Kind: Finished}
+	default:
+		detail := "it has Once=yes, and its run has the result " + run.Result + "; fleetctl start or apply repeats it"
+		return failedWith(run.Result, detail)
+	}
+	return v
+}

@@ -1,0 +1,141 @@
+package record
+
+import (
+	"slices"
+	"time"
+)
+
+// Update makes KeptData a recovery point from before an update. An update is the first load of a new file, for a unit
+// that [VolumeGroup.Affects]. It works in these steps:
+//
+//  1. The old unit stops. Its machine finds that VolumeGroup.Version lacks the new file, and asks the source.
+//  2. The source takes a snapshot. One write records it, and puts all requested files into Version.
+//  3. The new units load, and need no further snapshot.
+//
+// A rollback to the previous file takes no snapshot, and changes no data.
+type Update struct {
+	// Before has all units that ran on the data. After has the units that the update has changed or added.
+	Before []UnitVersion `json:"before"`
+	After  []UnitVersion `json:"after"`
+	// RetryOf names the point from before the first try, if that try had failed. This point may have its damage.
+	RetryOf string `json:"retryOf,omitempty"`
+	// Closed is true if a restore or an undo has replaced the data since.
+	Closed bool `json:"closed,omitempty"`
+	// Expires is when the point is old enough to go. It counts only if IsDated, which means that it is from an [AgreedTime].
+	Expires time.Time `json:"expires"`
+	IsDated bool      `json:"dated,omitempty"`
+	// Runs has the runs of jobs that the data has seen, see [Unit.EndedRuns]. It is nil for a point of release 0.4.0.
+	Runs []string `json:"runs,omitzero"`
+}
+
+// UnitVersion is a unit with one of its files.
+type UnitVersion struct {
+	Unit        string `json:"name"`
+	Hash        string `json:"hash,omitempty"`
+	State       State  `json:"state,omitempty"`
+	Application string `json:"application,omitempty"`
+	// Gone is the time since which the unit is destroyed. An update that follows soon has replaced it.
+	Gone time.Time `json:"gone,omitzero"`
+}
+
+// Undo is the part of a restore that brings back the units from before an update.
+type Undo struct {
+	// Units get these files. A unit without a Hash is from after the update, and is unloaded.
+	Units []UnitVersion `json:"units"`
+	// Changed names the units that do not have that file now.
+	Changed []string `json:"changed,omitempty"`
+	// Runs is as in Update.
+	Runs []string `json:"runs,omitzero"`
+}
+
+// Affects reports whether a new file of a unit may change the data: the unit runs beside it, or belongs to the
+// same application. The unit of "fleetctl run" is no part of a version.
+func (g VolumeGroup) Affects(u Unit) bool {
+	if u.Profile.Compose.OneOff {
+		return false
+	}
+	application := u.ApplicationName()
+	isRelated := application != "" && hasApplication(g.Version, application)
+	return isRelated || slices.Contains(g.Units, u.Name)
+}
+
+func hasApplication(units []UnitVersion, name string) bool {
+	return slices.ContainsFunc(units, func(v UnitVersion) bool { return v.Application == name })
+}
+
+func VersionOf(units []UnitVersion, name string) (UnitVersion, bool) {
+	if i := slices.IndexFunc(units, func(v UnitVersion) bool { return v.Unit == name }); i >= 0 {
+		return units[i], true
+	}
+	return UnitVersion{}, false
+}
+
+// UndoPoint returns the point from before the last update. If that update was a retry, it returns the point from
+// before the first try. It reports false if there is none, or if the data has been restored since.
+func (g VolumeGroup) UndoPoint() (RecoveryPoint, bool) {
+	return g.undoPoint(func(*Update) bool { return true })
+}
+
+// UndoPoint is like [VolumeGroup.UndoPoint], for the update that has given a file to a unit. It reports false if a
+// later update has given the unit another file: the point is then from before an earlier rollout. It also reports
+// false if the machine with the point is down. The callback gets a machine ID.
+func (all VolumeGroups) UndoPoint(name, hash string, isUp func(machine string) bool) (RecoveryPoint, bool) {
+	for _, g := range all {
+		last := g.lastUpdateOf(name)
+		if last == nil {
+			continue
+		}
+		if v, _ := VersionOf(last.After, name); v.Hash != hash {
+			continue
+		}
+		if p, ok := g.undoPoint(func(u *Update) bool { return u == last }); ok && isUp(p.Machine) {
+			return p, true
+		}
+	}
+	return RecoveryPoint{}, false
+}
+
+// LastRetry returns the point from before the last retry of the update that has left a point, if there was a retry.
+// It keeps the writes between the tries, and also any damage from the earlier ones.
+func (all VolumeGroups) LastRetry(first RecoveryPoint) (RecoveryPoint, bool) {
+	for _, g := range all {
+		for _, k := range slices.Backward(g.Kept) {
+			isOpenRetry := k.Update != nil && !k.Update.Closed && k.Update.RetryOf != ""
+			if isOpenRetry && k.Update.RetryOf == first.Name {
+				p := g.keptPoint(k)
+				p.Volume = first.Volume
+				return p, true
+			}
+		}
+	}
+	return RecoveryPoint{}, false
+}
+
+// lastUpdateOf returns the last update with a point that has changed a unit, or nil.
+func (g VolumeGroup) lastUpdateOf(name string) *Update {
+	for _, k := range slices.Backward(g.Kept) {
+		if k.Update == nil {
+			continue
+		}
+		if _, ok := VersionOf(k.Update.After, name); ok {
+			return k.Update
+		}
+	}
+	return nil
+}
+
+func (g VolumeGroup) undoPoint(matches func(*Update) bool) (RecoveryPoint, bool) {
+	for _, k := range slices.Backward(g.Kept) {
+		isOpen := k.Update != nil && !k.Update.Closed
+		if !isOpen || !matches(k.Update) || len(g.Volumes) == 0 {
+			continue
+		}
+		if first, _, err := (VolumeGroups{g}).Kept(k.Update.RetryOf); err == nil {
+			k = first
+		}
+		p := g.keptPoint(k)
+		p.Volume = g.Volumes[0].Name
+		return p, true
+	}
+	return RecoveryPoint{}, false
+}

@@ -1,0 +1,238 @@
+package record
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/constraint"
+	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/unitfile"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Guest is the second copy of a unit during a move that starts first. The machine runs it as if the unit
+// were scheduled there, but does not report it as launched.
+type Guest struct {
+	Machine string
+	// Hash is the file of the copy. In a rollout it differs from the file of the unit.
+	Hash unit.Hash
+	// Ports are its dynamic ports. SetGuest does not store them: call SetPorts first.
+	Ports []uint16
+}
+
+// IsOn reports whether there is a guest, and it is on the machine.
+func (g *Guest) IsOn(machine string) bool { return g != nil && g.Machine == machine }
+
+// RunsOn reports whether the unit is scheduled to a machine, or has its Guest there.
+func (u Unit) RunsOn(machine string) bool { return u.Machine == machine || u.Guest.IsOn(machine) }
+
+// Assigned selects the units that a machine must load: the units that are scheduled to it, and then
+// the global units that it admits. If two global units conflict, it selects the first one.
+func Assigned(machine Machine, units []Unit) (assigned []Unit) {
+	var here []schedule.Unit
+	for _, global := range []bool{false, true} {
+		for _, u := range units {
+			if u.DesiredState == Inactive || u.Global() != global || !global && !u.RunsOn(machine.ID) {
+				continue
+			}
+			s, ok := u.Schedulable(), true
+			if global {
+				ok, _ = schedule.AdmitsGlobal(machine.Schedulable(), here, s)
+			}
+			if ok {
+				assigned, here = append(assigned, u), append(here, s)
+			}
+		}
+	}
+	return assigned
+}
+
+// Supply says whether a machine has the images and paths of a unit, see [unit.Supplier]. The machine of the
+// unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a
+// fail-over needs no registry. A machine keeps its Supply up to date until the engine removes it.
+type Supply struct {
+	// Hash is the file that the machine has looked at.
+	Hash string `json:"hash,omitempty"`
+	// Lacks is the reason why the machine cannot start the unit, or "".
+	Lacks string `json:"lacks,omitempty"`
+	// Stays is true if the unit must not leave for that reason, because its group has run on the machine.
+	Stays bool `json:"stays,omitempty"`
+}
+
+// IsSupplied reports whether a machine has confirmed that it has all that the unit needs.
+func (u Unit) IsSupplied(machine string) bool {
+	s := u.Supplies[machine]
+	return s.Hash == u.Hash.String() && s.Lacks == ""
+}
+
+func (u Unit) Lacks(machine string) string {
+	if s := u.Supplies[machine]; s.Lacks != "" && s.Hash == u.Hash.String() {
+		return s.Lacks
+	}
+	return ""
+}
+
+// BothOf returns a requirement that needs two others, which may be nil.
+func BothOf(own, added *constraint.Expr) *constraint.Expr {
+	if own == nil || added == nil {
+		return cmp.Or(own, added)
+	}
+	both, err := constraint.Parse(fmt.Sprintf("(%s) && %s", own, added))
+	if err != nil { // it is nested too deeply
+		return own
+	}
+	return both
+}
+
+// State is a desired or actual state of a unit. It does not say whether the unit works:
+// a unit that was started and failed is Launched.
+type State string
+
+// The states of a unit.
+const (
+	// Inactive: the unit is stored, but not on any machine.
+	Inactive State = "inactive"
+	// Loaded: the unit is on a machine, but not started.
+	Loaded State = "loaded"
+	// Launched: the unit is on a machine and was started there.
+	Launched State = "launched"
+)
+
+// ParseState returns the state with that name, or an [*InvalidError].
+func ParseState(name string) (State, error) {
+	switch s := State(name); s {
+	case Inactive, Loaded, Launched:
+		return s, nil
+	}
+	return "", Invalidf("invalid unit state %q: expect inactive, loaded or launched", name)
+}
+
+// Unit is a unit of the cluster.
+type Unit struct {
+	Name string
+	File *unit.File
+	Hash unit.Hash // of File
+	// Options are the [X-Fleet] options of File, with specifiers such as %i expanded.
+	Options unit.Options
+	// DesiredState is the state that the user asked for.
+	DesiredState State
+	// ActualState is Inactive until the unit's machine has published a state of the
+	// unit. Then it is Loaded or Launched. It is empty for a global unit, and in a
+	// Cache without states.
+	ActualState State
+	// Machine is the ID of the machine that the unit is scheduled to. It is empty if
+	// the unit is not scheduled, and for a global unit.
+	Machine string
+	// LaunchedOn is the ID of the machine whose agent reports the unit as launched.
+	// Empty in a Cache without states.
+	LaunchedOn string
+	// Created is the store index at which the unit was created. An older unit has a
+	// smaller index. ReplaceUnit does not change it.
+	Created uint64
+	// Pinned is the ID of the machine that the unit must stay on. It is set when a unit
+	// with the option Pin=first is scheduled for the first time.
+	Pinned string
+	// Ports are the dynamic ports that the unit has on Machine.
+	Ports []uint16
+	// Rollout is the last rollout of the unit, or nil. It must not be changed.
+	Rollout *Rollout
+	// Profile is the profile of File. After BindState, its Volumes include its State.
+	Profile unit.Profile
+	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
+	StartRequest uint64
+	// Held is true between Hold and Release.
+	Held bool
+	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
+	Leaving string
+	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a Cache, a
+	// Layout and an Overview know them. They must not be changed.
+	Move  *Move
+	Moved []Move
+	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
+	// are those of the copy.
+	Guest *Guest
+	// Supplies is by machine ID. It must not be changed.
+	Supplies map[string]Supply
+	// Application is the name that SetApplication has given, or "". An instance without one belongs to the
+	// application of its template.
+	Application string
+	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
+	Runs []JobRun `json:"-"`
+
+	TemplateApplication string
+
+	// Stored is for the registry.
+	Stored stored.Unit `json:"-"`
+}
+
+// Global reports whether the unit runs on all machines that match its options.
+func (u Unit) Global() bool { return u.Options.Global }
+
+// ApplicationName returns the application that the unit belongs to: its own, or else that of its template.
+// [Registry.Unit] reads no template, so its result knows only the unit's own application.
+func (u Unit) ApplicationName() string { return cmp.Or(u.Application, u.TemplateApplication) }
+
+// Schedulable returns the unit in the form that package schedule uses. Engine and agents
+// both call it, so that they make the same decisions.
+func (u Unit) Schedulable() schedule.Unit {
+	// The registry returns only units that Convert accepts.
+	s, _ := unitfile.Convert(u.Name, u.Options, u.Stored.Derive)
+	s.Active = u.DesiredState != Inactive
+	s.Generation = u.Created
+	s.Given = u.Ports
+	s.NotMovable = s.NotMovable || u.IsSentBack()
+	if u.Profile.Podman != "" { // a requirement would evict a unit that works with an older version
+		if version, err := constraint.Parse("podman>=" + u.Profile.Podman); err == nil {
+			s.Prefer = append(s.Prefer, schedule.Preference{Weight: 1, Expr: version})
+		}
+	}
+	if u.Options.Copies > 0 && u.Machine+u.Pinned == "" { // only a first placement: a lost fact must evict no unit
+		pool, _ := constraint.Parse(PoolFact + "=yes") // it is valid
+		s.Require = BothOf(s.Require, pool)
+	}
+	if u.Options.PinFirst {
+		s.MachineID = cmp.Or(u.Pinned, s.MachineID)
+	}
+	return s
+}
+
+// WithFile returns the unit as it would be with another file. An error is a [*unit.OptionError].
+func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
+	old := u.Profile.Links
+	u.File, u.Hash, u.Profile = f, f.Hash(), u.Stored.Provenance.ProfileOf(u.Name, f)
+	u.Stored.Provenance = u.Stored.Provenance.After(old, u.Profile.Links)
+	u.Options, _, err = unit.ParseOptions(u.Name, f)
+	return u, err
+}
+
+// UnitState is the state of a unit on one machine, as reported by systemd. The agent of the
+// machine publishes it.
+type UnitState struct {
+	Unit    string
+	Machine string // machine ID
+	State   unit.State
+	// Health is the result of the unit's health check: Healthy, or the reason why the unit is
+	// not healthy. It is empty if the unit is not active or has no health check, and before
+	// the end of the first check.
+	Health string
+	Run    Run
+	// Outdated is not stored. A reader sets it if the machine does not confirm its states, as after an outage.
+	// It completes a sentence about the unit: "is out of reach".
+	Outdated string
+}
+
+// Healthy is the value of UnitState.Health for a healthy unit.
+const Healthy = "healthy"
+
+var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
+
+// HasDockerVolume reports whether the name of a volume of the unit may mean other files than it does to Podman.
+func (u Unit) HasDockerVolume() bool {
+	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
+	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
+	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
+}
