@@ -212,7 +212,7 @@ func warnOfOldCluster(ctx context.Context, c *node.Client) error {
 	if err = cmp.Or(err, s.StoreErr); err != nil {
 		return err
 	}
-	if running := s.Fleet.Layout.Repository().History.Beside; running != "" {
+	if running := s.Fleet.Repository.History.Beside; running != "" {
 		fmt.Printf("Warning: the old cluster still runs on %s, so the backups of this one will count as a drill's.\n", running)
 		fmt.Println("  For a drill that leaves the old cluster alone, run \"strake leave --force\" here, and restore with --drill.")
 	}

@@ -415,18 +415,3 @@ func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 		}
 	})
 }
-
-func TestTheOverviewOfAClientHasALayout(t *testing.T) {
-	withRig(t, func(r *rig) {
-		r.create("db.service", "")
-		r.create("web.service", "[X-Fleet]\nMachineOf=db.service\n")
-		for _, name := range []string{"db.service", "web.service"} {
-			r.ok(r.client.SetDesiredState(r.Context(), name, record.Launched))
-		}
-		o, err := r.client.Overview(r.Context())
-		r.ok(err)
-		if got := fmt.Sprint(o.Layout.Group("web.service")); got != "[db.service]" {
-			t.Errorf("got the group %s, want [db.service]", got)
-		}
-	})
-}

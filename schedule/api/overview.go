@@ -5,27 +5,26 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Overview returns the machines and units with the verdicts of [Client.Status], for a [registry.Baseline].
-// It has no Notices, no Services and no texts in Problem. Moved has only moves to the current machine of a unit.
-// The Layout has the groups and the homes of the units, but knows no pins, rollouts and moves.
-func (c *Client) Overview(ctx context.Context) (status.Overview, error) {
+// It has no Notices, Services, Groups and Repository, and no texts in Problem. Moved has only moves to the current machine of a unit.
+func (c *Client) Overview(ctx context.Context) (record.Overview, error) {
 	volumes, err := c.Volumes(ctx)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return status.Overview{}, err
+		return record.Overview{}, err
 	}
 	o, err := c.judgeStates(ctx, volumes)
 	if err != nil {
-		return status.Overview{}, err
+		return record.Overview{}, err
 	}
 	moves, err := c.Moves(ctx)
 	if err != nil {
-		return status.Overview{}, err
+		return record.Overview{}, err
 	}
 	st, err := c.Status(ctx)
-	all := status.Overview{Machines: o.Machines, Layout: o.Layout, States: o.States, Moves: moves}
+	all := record.Overview{Machines: o.Machines, Names: o.Names, States: o.States, Moves: moves}
 	for _, u := range o.Units {
 		if s, ok := st.Units[u.Name]; ok {
 			for i := range u.States {
@@ -36,7 +35,7 @@ func (c *Client) Overview(ctx context.Context) (status.Overview, error) {
 					u.Moved = append(u.Moved, m)
 				}
 			}
-			all.Units = append(all.Units, status.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
+			all.Units = append(all.Units, record.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
 		}
 	}
 	return all, err

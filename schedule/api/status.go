@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -213,7 +214,7 @@ func (c *Client) judgeStates(ctx context.Context, volumes []record.Volume) (stat
 			known = append(known, stored)
 		}
 	}
-	return status.New(layout.New(known, convert(machines, Machine.Stored), volumes), published), errors.Join(errs[:]...)
+	return status.New(layout.New(known, convert(machines, Machine.Stored), volumes), published, time.Now()), errors.Join(errs[:]...)
 }
 
 // isUnknownRoute reports whether the server lacks a route. A 404 for a missing unit has a message.

@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -367,7 +368,11 @@ func TestACopyThatIsBehindIsNamedAndNotUsed(t *testing.T) {
 				p.locked(func() { c.harm(p) })
 				time.Sleep(130 * time.Second)
 				p.want(p.problems(), c.want)
-				p.want((&maintenance.Guard{Overview: p.reg.Overview}).Admit(p.Context(), "m3", nil), ".* on m2 is not current")
+				overview := func(ctx context.Context) (record.Overview, error) {
+					o, err := p.reg.Overview(ctx)
+					return o.Overview, err
+				}
+				p.want((&maintenance.Guard{Overview: overview}).Admit(p.Context(), "m3", nil), ".* on m2 is not current")
 				p.powerOff("m1")
 				time.Sleep(3 * time.Minute)
 				p.want(p.where(db), "")

@@ -108,7 +108,7 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			_, binds := v.Place()
 			g := groups.Of(v.Name, v.Machine)
 			isLost := binds && !isUp
-			isSavedInPlace := v.Backup.ID != "" && overview.Layout.Coverage(v) == layout.CoveredInPlace
+			isSavedInPlace := v.Backup.ID != "" && layout.CoverageOf(v, groups, overview.Unit) == layout.CoveredInPlace
 			r := VolumeRecovery{Volume: v}
 			var err error
 			switch {

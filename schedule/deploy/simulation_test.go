@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -322,7 +321,7 @@ func (s *simulation) harmVolume(event, machine string) {
 	o, err := s.reg.Overview(s.Context())
 	s.ok(err)
 	volumes = slices.DeleteFunc(volumes, func(v record.Volume) bool {
-		return v.Machine != machine || !slices.ContainsFunc(o.Units, func(u status.UnitSummary) bool {
+		return v.Machine != machine || !slices.ContainsFunc(o.Units, func(u record.UnitSummary) bool {
 			return slices.ContainsFunc(u.Profile.Volumes, func(used unit.Volume) bool { return used.Name == v.Name })
 		})
 	})

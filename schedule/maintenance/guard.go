@@ -16,7 +16,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -25,7 +24,7 @@ import (
 // or its Alias.
 type Guard struct {
 	// Overview reads the cluster. The Registry and the Client of the API have such a method. Required.
-	Overview func(context.Context) (status.Overview, error)
+	Overview func(context.Context) (record.Overview, error)
 	// Members returns the address of each member of the store. Default: no machine is a member.
 	Members func(context.Context) ([]netip.Addr, error)
 	// Parts returns further things that must work again, each with the reason why it fails, or "".
@@ -40,7 +39,7 @@ type Guard struct {
 // baseline is stored as JSON. Another version may read it after the reboot.
 type baseline struct {
 	Parts []string
-	Units status.Baseline
+	Units record.Baseline
 }
 
 // steadyTime is how long all must work without a break. A unit that crashes soon after its start works at first.
@@ -74,11 +73,8 @@ func (g *Guard) Admit(ctx context.Context, holder string, others []string) error
 	return nil
 }
 
-func checkCopies(o status.Overview) error {
-	if o.Layout == nil {
-		return nil
-	}
-	for _, g := range o.Layout.VolumeGroups() {
+func checkCopies(o record.Overview) error {
+	for _, g := range o.Groups {
 		if late := slices.DeleteFunc(slices.Clone(g.Holders), record.Holder.IsCurrent); len(late) > 0 && len(g.Holders)-len(late) < g.Copies-1 {
 			return fmt.Errorf("the copy of volume %s on %s is not current", g.Volumes[0].Name, o.MachineName(late[0].Machine))
 		}
@@ -86,7 +82,7 @@ func checkCopies(o status.Overview) error {
 	return nil
 }
 
-func checkInstances(o status.Overview, self string, staying []record.Machine) error {
+func checkInstances(o record.Overview, self string, staying []record.Machine) error {
 	groups := map[string]struct{ here, elsewhere, missing bool }{}
 	for _, u := range o.Units {
 		name := cmp.Or(unit.Name(u.Name).Template(), u.Name)
@@ -179,7 +175,7 @@ func (g *Guard) compare(ctx context.Context, holder string, b baseline) error {
 func (*Guard) IsHarm(err error) bool { return errors.Is(err, api.ErrMoveFailed) }
 
 // machine returns the zero Machine if holder is not registered.
-func (g *Guard) machine(o status.Overview, holder string) record.Machine {
+func (g *Guard) machine(o record.Overview, holder string) record.Machine {
 	for _, m := range o.Machines {
 		if g.isAmong(m, holder) {
 			return m

@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -17,14 +16,14 @@ import (
 func addr(id string) netip.Addr { return netip.MustParseAddr("fd00::" + id) }
 
 // overview has the machines a to d, and a unit for each word NAME:MACHINE:VERDICT.
-func overview(units string) (o status.Overview) {
+func overview(units string) (o record.Overview) {
 	for id := range strings.SplitSeq("abcd", "") {
 		o.Machines = append(o.Machines, record.Machine{ID: id, PublicIP: addr(id), Facts: map[string]string{"hostname": id}})
 	}
 	for word := range strings.FieldsSeq(units) {
 		f := strings.Split(word, ":")
 		v := record.Verdict{Machine: f[1], Kind: record.Kind(f[2]), OK: f[2] == "working" || f[2] == "stopped", Reason: "is " + f[2]}
-		o.Units = append(o.Units, status.UnitSummary{Unit: record.Unit{Name: f[0] + ".service"}, Verdict: v, Verdicts: []record.Verdict{v}})
+		o.Units = append(o.Units, record.UnitSummary{Unit: record.Unit{Name: f[0] + ".service"}, Verdict: v, Verdicts: []record.Verdict{v}})
 	}
 	return o
 }
@@ -43,7 +42,7 @@ func TestTheQuorumAndTheLastWorkingInstanceStayUp(t *testing.T) {
 		{"w@1:a:working w@2:a:working w@3::stopped db:a:working x:b:failing", "a", "", "<nil>"},
 	} {
 		g := maintenance.Guard{
-			Overview: func(context.Context) (status.Overview, error) { return overview(c.units), nil }, Alias: strings.ToUpper,
+			Overview: func(context.Context) (record.Overview, error) { return overview(c.units), nil }, Alias: strings.ToUpper,
 			Members: func(context.Context) ([]netip.Addr, error) { return []netip.Addr{addr("a"), addr("b"), addr("c")}, nil },
 		}
 		if err := g.Admit(t.Context(), c.holder, strings.Fields(c.others)); !strings.Contains(fmt.Sprint(err), c.want) {
@@ -65,7 +64,7 @@ func TestAllThatWorkedMustWorkAgain(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			steps, start, parts := strings.Split(c.steps, ","), time.Now(), map[string]string{"DNS": "", "overlay": "down"}
-			g := maintenance.Guard{Parts: func() map[string]string { return parts }, Overview: func(context.Context) (status.Overview, error) {
+			g := maintenance.Guard{Parts: func() map[string]string { return parts }, Overview: func(context.Context) (record.Overview, error) {
 				return overview(steps[min(int(time.Since(start).Seconds())/10, len(steps)-1)]), nil
 			}}
 			before, _ := g.Baseline(ctx)
@@ -81,7 +80,7 @@ func TestAllThatWorkedMustWorkAgain(t *testing.T) {
 func TestAWitnessNeedNotRegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, noAgent := range []bool{false, true} {
-			g := maintenance.Guard{NoAgent: noAgent, Overview: func(context.Context) (status.Overview, error) { return overview(""), nil }}
+			g := maintenance.Guard{NoAgent: noAgent, Overview: func(context.Context) (record.Overview, error) { return overview(""), nil }}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			if err := g.Verify(ctx, "witness", `{"Parts": ["store"]}`); (err == nil) != noAgent {
 				t.Errorf("with NoAgent %v: got %v", noAgent, err)

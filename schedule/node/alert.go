@@ -16,7 +16,6 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -190,7 +189,7 @@ func (s Status) alertView() alert.View {
 func (s Status) hides(fault code.ID) bool {
 	takesItsPlace := func(p Problem) bool { return p.id().Hides(fault) }
 	isItsSilentMachine := func(m MachineStatus) bool { return m.Name == fault.Machine && m.Err != nil }
-	isItsUnprovenUnit := func(u status.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
+	isItsUnprovenUnit := func(u record.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
 	switch {
 	case s.rootCause() != nil:
 		return true

@@ -15,7 +15,6 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -70,7 +69,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	check(err)
 	proxy, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
 	check(err)
-	s.Fleet.Units = append(s.Fleet.Units, status.UnitSummary{Unit: record.Unit{Name: IngressUnit, File: proxy, DesiredState: record.Launched}})
+	s.Fleet.Units = append(s.Fleet.Units, record.UnitSummary{Unit: record.Unit{Name: IngressUnit, File: proxy, DesiredState: record.Launched}})
 	if c.change != nil {
 		c.change(&s)
 	}

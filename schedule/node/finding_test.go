@@ -48,7 +48,7 @@ func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 		{14 * day, "", "Problem: the certificate of shop is not renewed, and ends .*\n"},
 	} {
 		s := Status{
-			Fleet: status.Overview{Units: []status.UnitSummary{{Unit: record.Unit{Name: IngressUnit, File: file, DesiredState: record.Launched}}}},
+			Fleet: status.Overview{Overview: record.Overview{Units: []record.UnitSummary{{Unit: record.Unit{Name: IngressUnit, File: file, DesiredState: record.Launched}}}}},
 			Services: []ServiceStatus{{
 				Service:     record.Service{Frontend: unit.Frontend{Host: "shop"}},
 				Certificate: &ingress.Certificate{Expires: ends, Renews: ends.Add(-30 * day), Failure: c.failure},
@@ -77,7 +77,7 @@ func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Report: Report{
 			Traffic: &TrafficReport{Proxy: hang}, Conditions: record.Conditions{record.CannotServe: hang},
 		}}},
-		Fleet: status.Overview{Units: []status.UnitSummary{{Unit: record.Unit{Name: "web.service"}, Problem: "is down"}}},
+		Fleet: status.Overview{Overview: record.Overview{Units: []record.UnitSummary{{Unit: record.Unit{Name: "web.service"}, Problem: "is down"}}}},
 	}
 	wantFindings(t, s, time.Now(), "Problem: m1 cannot serve: HAProxy hangs.*\nProblem: web.service: is down.*\n")
 }
@@ -85,10 +85,10 @@ func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 func TestTheDataOfADeadMachineComesFirst(t *testing.T) {
 	s := Status{
 		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Err: errors.New("timeout")}},
-		Fleet: status.Overview{
-			Units:   []status.UnitSummary{{Unit: record.Unit{Name: "db.service"}, Problem: "is down"}},
+		Fleet: status.Overview{Overview: record.Overview{
+			Units:   []record.UnitSummary{{Unit: record.Unit{Name: "db.service"}, Problem: "is down"}},
 			Notices: []record.Notice{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
-		},
+		}},
 	}
 	wantFindings(t, s, time.Now(), "Problem: volume rows fails over.*\nProblem: m1 does not respond.*\nProblem: db.service: is down.*\n")
 }
@@ -98,7 +98,7 @@ func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 	const kept = `Problem: m2 does not respond.*"systemctl status strake".\n`
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}}, time.Now(), ".*strake remove m2\n")
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: syscall.ECONNREFUSED}}}, time.Now(), kept)
-	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: status.Overview{Machines: []record.Machine{{ID: "2"}}}}, time.Now(), kept)
+	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: status.Overview{Overview: record.Overview{Machines: []record.Machine{{ID: "2"}}}}}, time.Now(), kept)
 }
 
 func TestADamagedMemberHasOneProblemWithTheNextStep(t *testing.T) {

@@ -27,7 +27,6 @@ import (
 	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -183,7 +182,7 @@ type osHealth struct {
 // osBaseline is the content of osHealth.file. The next version reads it.
 type osBaseline struct {
 	Failing []Part
-	Units   status.Baseline
+	Units   record.Baseline
 }
 
 func (h *osHealth) remember(ctx context.Context) error {
@@ -246,7 +245,7 @@ func (c *Client) canaryRank(ctx context.Context) (rank int, err error) {
 	}
 	if self.Witness {
 		rank += 4
-	} else if !slices.ContainsFunc(o.Units, func(u status.UnitSummary) bool { return u.Machine == self.ID }) {
+	} else if !slices.ContainsFunc(o.Units, func(u record.UnitSummary) bool { return u.Machine == self.ID }) {
 		rank += 2
 	}
 	s, err := c.cluster.Status(ctx)

@@ -76,7 +76,7 @@ type workload struct {
 
 func (n *Node) workload() reboot.Workload {
 	return workload{node: n, Guard: &maintenance.Guard{
-		Overview: n.registry.Overview, NoAgent: n.id.Self().Witness,
+		Overview: n.overview, NoAgent: n.id.Self().Witness,
 		Members: func(ctx context.Context) (all []netip.Addr, err error) {
 			s, err := n.cluster.Status(ctx)
 			for _, m := range s.Members {
@@ -160,4 +160,9 @@ func (s Status) rebootWarnings() []record.Notice {
 		Text:   "no known program asks for a reboot after an update on " + strings.Join(names, ", "),
 		Advice: "Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",
 	}}
+}
+
+func (n *Node) overview(ctx context.Context) (record.Overview, error) {
+	o, err := n.registry.Overview(ctx)
+	return o.Overview, err
 }

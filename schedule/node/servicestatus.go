@@ -18,7 +18,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
@@ -86,7 +85,7 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 
 // https returns nil while HTTPS is off.
 func (s Status) https() *router.ACME {
-	i := slices.IndexFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return u.Name == IngressUnit })
+	i := slices.IndexFunc(s.Fleet.Units, func(u record.UnitSummary) bool { return u.Name == IngressUnit })
 	if i < 0 {
 		return nil
 	}
@@ -247,7 +246,7 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	isOrdered := !c.Own || c.Problem != ""                                    // an expired certificate of another name does not hold an order back
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
-	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return router.IsProxy(u.Unit) }):
+	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u record.UnitSummary) bool { return router.IsProxy(u.Unit) }):
 		service.fail(code.HTTPSOff, service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
 		service.fail(code.HTTPSOff, service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")

@@ -15,7 +15,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -104,8 +103,8 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 	for _, m := range s.Machines {
 		reports = append(reports, m.sites.Sites[service.String()])
 	}
-	isUpdated := slices.ContainsFunc(units, func(u status.UnitSummary) bool { return isFreshFromRollout(u, now) })
-	isUpdating := slices.ContainsFunc(units, status.UnitSummary.RollingOut) // a long rollout always has a fresh unit
+	isUpdated := slices.ContainsFunc(units, func(u record.UnitSummary) bool { return isFreshFromRollout(u, now) })
+	isUpdating := slices.ContainsFunc(units, record.UnitSummary.RollingOut) // a long rollout always has a fresh unit
 	v := sitecheck.Judge(reports, isUpdated && !isUpdating)
 	isWildcard := strings.HasPrefix(service.Host, "*")
 	if isWildcard && v.Reason == sitecheck.RootErrs && v.Visits.HasWorked { // it may only lack the name of the probe
@@ -153,7 +152,7 @@ func (s *ServiceStatus) noteStart() {
 }
 
 // siteAdvice returns the next step for a site that the named unit serves. A unit behind it that is down comes first.
-func siteAdvice(name string, behind []status.UnitSummary) string {
+func siteAdvice(name string, behind []record.UnitSummary) string {
 	for _, u := range behind {
 		isNoCause := u.Profile.Job || unit.Name(u.Name).Prefix() == unit.Name(name).Prefix()
 		switch {
@@ -168,8 +167,8 @@ func siteAdvice(name string, behind []status.UnitSummary) string {
 }
 
 // unitsBehind returns the unit of a backend, and the others of its group and its application.
-func (s Status) unitsBehind(b record.Backend) (all []status.UnitSummary) {
-	i := slices.IndexFunc(s.Fleet.Units, func(u status.UnitSummary) bool { return u.Name == b.Unit })
+func (s Status) unitsBehind(b record.Backend) (all []record.UnitSummary) {
+	i := slices.IndexFunc(s.Fleet.Units, func(u record.UnitSummary) bool { return u.Name == b.Unit })
 	if i < 0 {
 		return nil
 	}
@@ -185,7 +184,7 @@ func (s Status) unitsBehind(b record.Backend) (all []status.UnitSummary) {
 }
 
 // isFreshFromRollout reports whether a service has just started, and a rollout or its rollback may be the reason.
-func isFreshFromRollout(u status.UnitSummary, now time.Time) bool {
+func isFreshFromRollout(u record.UnitSummary, now time.Time) bool {
 	isFirstRun := u.Verdict.Kind == record.Working && u.Verdict.Restarts == 0 && !u.Profile.Job
 	return u.Rollout != nil && isFirstRun && now.Sub(u.Verdict.Since).Abs() < sitecheck.Window
 }

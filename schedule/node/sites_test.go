@@ -93,23 +93,23 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 	now := time.Now()
 	const text = "https://shop.test does not answer: 9 of its last 9 requests have ended with a status 5xx, or still wait. "
 	for name, c := range map[string]struct {
-		db   status.UnitSummary
+		db   record.UnitSummary
 		want string
 	}{
 		"it works": {
-			status.UnitSummary{Verdict: record.Verdict{Kind: record.Working, Since: now}},
+			record.UnitSummary{Verdict: record.Verdict{Kind: record.Working, Since: now}},
 			text + "See: fleetctl journal web.service, and",
 		},
 		"it is stopped": {
-			status.UnitSummary{Verdict: record.Verdict{Kind: record.Stopped}},
+			record.UnitSummary{Verdict: record.Verdict{Kind: record.Stopped}},
 			text + "db.service is stopped. If the site needs it, run: fleetctl start db.service\n  Or see: fleetctl journal web.service\n",
 		},
 		"it fails": {
-			status.UnitSummary{Problem: "has failed"},
+			record.UnitSummary{Problem: "has failed"},
 			text + "db.service does not work. See: fleetctl journal db.service, and fleetctl journal web.service\n",
 		},
 		"it is back from a failed rollout": {
-			status.UnitSummary{
+			record.UnitSummary{
 				Unit:    record.Unit{Rollout: &record.Rollout{State: record.RolloutFailed, New: unit.Hash{1}}},
 				Verdict: record.Verdict{Kind: record.Working, Since: now.Add(-10 * time.Second)},
 			},
@@ -118,10 +118,10 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 	} {
 		c.db.Name = "db.service"
 		c.db.Application = "shop"
-		web := status.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
+		web := record.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
 		seen := map[string]sitecheck.SiteReport{"https://shop.test": {Visits: sitecheck.Visits{Requests: 9, Errors: 9}}}
 		s := Status{
-			Fleet:    status.Overview{Units: []status.UnitSummary{c.db, web}, Layout: new(layout.Layout)},
+			Fleet:    status.Overview{Overview: record.Overview{Units: []record.UnitSummary{c.db, web}}, Layout: new(layout.Layout)},
 			Machines: []MachineStatus{{Report: Report{sites: sitecheck.Report{Sites: seen}}}},
 		}
 		backends := []record.Backend{{Unit: web.Name}}
@@ -138,12 +138,12 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 }
 
 // siteFindings returns the codes for a site of web.service, whose application has one more unit.
-func siteFindings(other status.UnitSummary, seen sitecheck.SiteReport, isHeld bool) string {
+func siteFindings(other record.UnitSummary, seen sitecheck.SiteReport, isHeld bool) string {
 	other.Application = "shop"
-	web := status.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
+	web := record.UnitSummary{Unit: record.Unit{Name: "web.service", Application: "shop"}}
 	report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://shop.test": seen}}
 	s := Status{
-		Fleet:    status.Overview{Units: []status.UnitSummary{other, web}, Layout: new(layout.Layout)},
+		Fleet:    status.Overview{Overview: record.Overview{Units: []record.UnitSummary{other, web}}, Layout: new(layout.Layout)},
 		Machines: []MachineStatus{{Report: Report{sites: report}}},
 	}
 	site := record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []record.Backend{{Unit: web.Name}}}
@@ -194,7 +194,7 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 		"an API":                  {seen: rootWith(401)},
 		"an earlier version":      {},
 	} {
-		if got := siteFindings(status.UnitSummary{}, c.seen, c.isHeld); got != c.want {
+		if got := siteFindings(record.UnitSummary{}, c.seen, c.isHeld); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
@@ -210,7 +210,7 @@ func TestPlannedWorkOnAnotherUnitHidesNoFailingSite(t *testing.T) {
 		"move":    {Name: "worker.service", Move: &record.Move{Phase: record.MoveStarting}},
 	} {
 		for source, seen := range map[string]sitecheck.SiteReport{"root": rootWith(502), "visits": failingVisits} {
-			if got := siteFindings(status.UnitSummary{Unit: worker, Verdict: fresh}, seen, false); got != want {
+			if got := siteFindings(record.UnitSummary{Unit: worker, Verdict: fresh}, seen, false); got != want {
 				t.Errorf("failing %s during a %s: got %q, want %q", source, work, got, want)
 			}
 		}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // A new version passes its trial when all that worked before has worked for trialTime without a break.
@@ -25,7 +25,7 @@ const (
 // Baseline has all that worked before some planned work. Store it as JSON.
 type Baseline struct {
 	Parts []Part          // of this machine
-	Units status.Baseline // of the cluster
+	Units record.Baseline // of the cluster
 }
 
 // Baseline returns what works now.

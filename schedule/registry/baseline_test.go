@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
@@ -34,7 +35,7 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 		if slices.Contains(words, "unhealthy") {
 			state.Health = "refused"
 		}
-		return status.New(layout.New(units, []record.Machine{{ID: "m1"}, {ID: "m2"}}, nil), []record.UnitState{state})
+		return status.New(layout.New(units, []record.Machine{{ID: "m1"}, {ID: "m2"}}, nil), []record.UnitState{state}, time.Now())
 	}
 	for _, c := range []struct {
 		before, after string

@@ -185,7 +185,7 @@ func TestTheStatusNamesABackupInPlaceFromTheFuture(t *testing.T) {
 		v := record.Volume{Name: "/mnt/media", Machine: "m1"}
 		v.Backup.Time = time.Now()
 		v.Backup.Ahead = time.Now().Add(ahead)
-		notices := status.New(layout.New(nil, []record.Machine{{ID: "m1"}}, []record.Volume{v}), nil).Notices
+		notices := status.New(layout.New(nil, []record.Machine{{ID: "m1"}}, []record.Volume{v}), nil, time.Now()).Notices
 		if got := strings.Contains(fmt.Sprint(notices), "/mnt/media has a recovery point from the future"); got != want {
 			t.Errorf("with a backup that is %v ahead: got %v, want the warning: %v", ahead, notices, want)
 		}

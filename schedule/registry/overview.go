@@ -51,19 +51,19 @@ func (r *Registry) departures(ctx context.Context, c *Cache) (map[string]time.Ti
 func (c *Cache) Overview() status.Overview { return c.overview(nil) }
 
 func (c *Cache) overview(downSince map[string]time.Time) status.Overview {
-	var unreadable []status.UnitSummary
+	var unreadable []record.UnitSummary
 	c.mu.Lock() // units, states and moves are from one moment
 	units := c.allUnits(func(name string, err error) {
 		v := record.Verdict{Kind: record.Unknown, Reason: err.Error()}
-		unreadable = append(unreadable, status.UnitSummary{Unit: record.Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []record.Verdict{v}})
+		unreadable = append(unreadable, record.UnitSummary{Unit: record.Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []record.Verdict{v}})
 	})
 	states, moves := c.allStates(), c.records.moves.sorted()
 	c.mu.Unlock()
 	l := c.LayoutOf(units)
 	l.DownSince = downSince
-	o := status.New(l, states)
+	o := status.New(l, states, time.Now())
 	o.Units, o.Moves = append(o.Units, unreadable...), moves
-	slices.SortFunc(o.Units, func(a, b status.UnitSummary) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(o.Units, func(a, b record.UnitSummary) int { return strings.Compare(a.Name, b.Name) })
 	return o
 }
 
@@ -85,6 +85,3 @@ func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
 	k := r.keys
 	return readPart(ctx, r, func(c *Cache) *Cache { return c }, k.machines(), k.units(), k.key(volumesDir), k.key(movesDir), k.key(groupsDir), k.states())
 }
-
-// Overview is the result of [Registry.Overview].
-type Overview = status.Overview

@@ -23,7 +23,7 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -172,13 +172,13 @@ func (d *daemon) windows() (reboot.Windows, error) {
 }
 
 // overview is empty on a machine without fleetd.
-func (d *daemon) overview(ctx context.Context) (o registry.Overview, err error) {
+func (d *daemon) overview(ctx context.Context) (o record.Overview, err error) {
 	err = fleetSocket(hostPath(d.FleetSocket)).call(ctx, func(fleet *api.Client) (err error) {
 		o, err = fleet.Overview(ctx)
 		return err
 	})
 	if err != nil && d.RebootUndrained { // a broken fleetd must not prevent the reboot
-		return registry.Overview{}, nil
+		return record.Overview{}, nil
 	}
 	return o, err
 }

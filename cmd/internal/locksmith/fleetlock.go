@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/maintenance"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type fleetlockCmd struct {
@@ -85,7 +85,7 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 }
 
 // guard protects the units of fleet, and the members of etcd whose peer URL has the address of a machine.
-func guard(store *client.Client, overview func(context.Context) (registry.Overview, error)) *maintenance.Guard {
+func guard(store *client.Client, overview func(context.Context) (record.Overview, error)) *maintenance.Guard {
 	return &maintenance.Guard{Overview: overview, Alias: fleetlock.ZincatiID, Members: func(ctx context.Context) (all []netip.Addr, err error) {
 		members, err := store.Members(ctx)
 		for _, m := range members {

@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -78,7 +77,7 @@ func (s *snapshot) application(segment string) *api.Application {
 }
 
 // unitsOf returns the units of an application that the overview has.
-func (s *snapshot) unitsOf(a api.Application) (all []status.UnitSummary) {
+func (s *snapshot) unitsOf(a api.Application) (all []record.UnitSummary) {
 	for _, name := range a.Units {
 		if u := s.unit(name); u != nil {
 			all = append(all, *u)
@@ -238,7 +237,7 @@ func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal 
 	return v
 }
 
-func imagesOf(units []status.UnitSummary) (all []imageRow) {
+func imagesOf(units []record.UnitSummary) (all []imageRow) {
 	for _, u := range units {
 		for _, use := range u.Profile.Images {
 			i := slices.IndexFunc(all, func(r imageRow) bool { return r.Name == use.Name })
@@ -254,7 +253,7 @@ func imagesOf(units []status.UnitSummary) (all []imageRow) {
 }
 
 // digestsOf returns the versions of an image that the machines of a unit report.
-func digestsOf(u status.UnitSummary, image string) (all []string) {
+func digestsOf(u record.UnitSummary, image string) (all []string) {
 	baseOf := func(name string) string {
 		name, _, _ = strings.Cut(name, "@")
 		name, _, _ = strings.Cut(name[strings.LastIndex(name, "/")+1:], ":")

@@ -9,7 +9,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -124,7 +123,7 @@ func (s *snapshot) dependents(name string) []string {
 	return unittext.Dependents(units, name)
 }
 
-func (s *snapshot) effectsOfStop(u *status.UnitSummary) []string {
+func (s *snapshot) effectsOfStop(u *record.UnitSummary) []string {
 	var machines []string
 	for _, state := range u.States {
 		machines = append(machines, s.MachineName(state.Machine))

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -35,7 +34,7 @@ const (
 type journalChoice struct{ ID, Name string }
 
 // journalChoices returns nil if no machine has the units.
-func (s *snapshot) journalChoices(units []status.UnitSummary) (all []journalChoice) {
+func (s *snapshot) journalChoices(units []record.UnitSummary) (all []journalChoice) {
 	places := s.logPlaces(units)
 	for _, l := range places.Present {
 		all = distinct.Append(all, journalChoice{l.MachineID, s.MachineName(l.MachineID)})
@@ -53,7 +52,7 @@ func (s *snapshot) journalChoices(units []status.UnitSummary) (all []journalChoi
 }
 
 // logPlaces returns the machines that have the units now, and the registered machines that their events name.
-func (s *snapshot) logPlaces(units []status.UnitSummary) (p api.LogPlaces) {
+func (s *snapshot) logPlaces(units []record.UnitSummary) (p api.LogPlaces) {
 	selected := map[string]bool{}
 	seen := map[api.UnitLog]bool{}
 	add := func(list *[]api.UnitLog, name, machine string) {
@@ -84,7 +83,7 @@ func (s *snapshot) logPlaces(units []status.UnitSummary) (p api.LogPlaces) {
 
 // placesFor returns the journals that the path of a request selects. The store must be available.
 func (s *snapshot) placesFor(r *http.Request) (api.LogPlaces, error) {
-	var units []status.UnitSummary
+	var units []record.UnitSummary
 	machine := r.PathValue("machine")
 	switch u, a := s.unit(r.PathValue("unit")), s.application(r.PathValue("application")); {
 	case u != nil && machine != allMachines:

@@ -31,7 +31,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -146,7 +145,7 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, st int) {
 		v.Content = template.HTML(s.content[role]())
 	} else if u, ok := s.unitView(name, role); ok {
 		if u.LoggedIn && p.cfg.Journal != nil {
-			u.Journals = s.journalChoices([]status.UnitSummary{u.UnitSummary})
+			u.Journals = s.journalChoices([]record.UnitSummary{u.UnitSummary})
 		}
 		if u.LoggedIn && u.Rollout != nil {
 			u.Diff = p.diff(r, name, u.Rollout.Old, u.Rollout.New)

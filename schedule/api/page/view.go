@@ -12,7 +12,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -112,7 +111,7 @@ type placedUnit struct {
 }
 
 type unitRow struct {
-	status.UnitSummary
+	record.UnitSummary
 	Tone    tone
 	Actual  []string // such as "active (running) on a, b"
 	Heading string   // is set in the first row of an application
@@ -181,7 +180,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	return v
 }
 
-func (s *snapshot) unitRow(u status.UnitSummary) unitRow {
+func (s *snapshot) unitRow(u record.UnitSummary) unitRow {
 	return unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)}
 }
 
@@ -208,8 +207,8 @@ func (s *snapshot) MachineName(id string) string {
 	return s.Overview.MachineName(id)
 }
 
-func (s *snapshot) unit(name string) *status.UnitSummary {
-	i, found := slices.BinarySearchFunc(s.Overview.Units, name, func(u status.UnitSummary, name string) int { return strings.Compare(u.Name, name) })
+func (s *snapshot) unit(name string) *record.UnitSummary {
+	i, found := slices.BinarySearchFunc(s.Overview.Units, name, func(u record.UnitSummary, name string) int { return strings.Compare(u.Name, name) })
 	if !found {
 		return nil
 	}
@@ -300,7 +299,7 @@ func (s *snapshot) placedUnit(name string, v record.Verdict) placedUnit {
 }
 
 // actual groups the machines of a unit by its state there.
-func (s *snapshot) actual(u status.UnitSummary) (all []string) {
+func (s *snapshot) actual(u record.UnitSummary) (all []string) {
 	on := map[string][]string{}
 	for _, state := range u.States {
 		text := stateText(u, state)
@@ -317,7 +316,7 @@ func (s *snapshot) actual(u status.UnitSummary) (all []string) {
 }
 
 // stateText does not repeat the last state that a lost machine has published.
-func stateText(u status.UnitSummary, s record.UnitState) string {
+func stateText(u record.UnitSummary, s record.UnitState) string {
 	if slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == s.Machine && v.Kind == record.Unknown }) {
 		return unknown
 	}

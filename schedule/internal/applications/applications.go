@@ -43,7 +43,7 @@ func (v View) Judge() []api.Application {
 	if v.Overview.Layout == nil {
 		return nil
 	}
-	members := map[string][]status.UnitSummary{}
+	members := map[string][]record.UnitSummary{}
 	owners := map[string]string{}
 	for _, u := range v.Overview.Units {
 		members[u.Application] = append(members[u.Application], u)
@@ -113,7 +113,7 @@ func applicationsOf(v record.Volume, owners map[string]string) (names []string) 
 type judge struct {
 	View
 	layout *layout.Layout
-	proxy  status.UnitSummary // serves the sites with a Host; zero if there is none
+	proxy  record.UnitSummary // serves the sites with a Host; zero if there is none
 	// working has the IDs of the machines in reach on which a unit, or an instance of a template, works.
 	working map[string][]string
 	losses  map[string]*loss // by machine ID; filled on demand
@@ -135,7 +135,7 @@ func newJudge(v View) *judge {
 }
 
 // familyOf returns the name that the instances of a template share, or the replicas of a Compose service.
-func familyOf(u status.UnitSummary) string {
+func familyOf(u record.UnitSummary) string {
 	name := unit.Name(u.Name)
 	if u.Profile.Compose.IsSet() { // the first replica has no "@"
 		return name.Prefix() + name.Suffix()
@@ -143,14 +143,14 @@ func familyOf(u status.UnitSummary) string {
 	return cmp.Or(name.Template(), u.Name)
 }
 
-func isStopped(u status.UnitSummary) bool {
+func isStopped(u record.UnitSummary) bool {
 	return u.Verdict.OK && u.Verdict.Kind == record.Stopped
 }
 
 func hasHost(f unit.Frontend) bool { return f.Host != "" }
 
 // urlsOf returns the names for HTTPS first. Without any frontend, it returns the published ports.
-func (j *judge) urlsOf(units []status.UnitSummary) []string {
+func (j *judge) urlsOf(units []record.UnitSummary) []string {
 	var names, ports, published []string
 	for _, u := range units {
 		if u.Name == j.proxy.Name { // its ports are no site
@@ -263,9 +263,9 @@ func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
 	return all
 }
 
-func (j *judge) healthOf(a api.Application, units []status.UnitSummary) api.Health {
+func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Health {
 	h := api.Health{State: api.HealthStopped}
-	if !slices.ContainsFunc(units, func(u status.UnitSummary) bool { return !isStopped(u) }) {
+	if !slices.ContainsFunc(units, func(u record.UnitSummary) bool { return !isStopped(u) }) {
 		return h
 	}
 	for _, u := range units {
@@ -289,7 +289,7 @@ func (j *judge) healthOf(a api.Application, units []status.UnitSummary) api.Heal
 			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
 		case isSite:
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
-		case slices.ContainsFunc(units, func(u status.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
+		case slices.ContainsFunc(units, func(u record.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
 		}
 	}
@@ -304,7 +304,7 @@ func worsen(h *api.Health, other api.Health) {
 	}
 }
 
-func (j *judge) healthOfUnit(u status.UnitSummary, isChanging bool) api.Health {
+func (j *judge) healthOfUnit(u record.UnitSummary, isChanging bool) api.Health {
 	h := api.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
 	hasSubstitute := j.working[familyOf(u)] != nil
 	switch {
@@ -327,9 +327,9 @@ func (j *judge) healthOfUnit(u status.UnitSummary, isChanging bool) api.Health {
 }
 
 // isNeeded reports whether a unit has a site, or a Compose service that is not stopped depends on it.
-func (j *judge) isNeeded(u status.UnitSummary) bool {
+func (j *judge) isNeeded(u record.UnitSummary) bool {
 	isDependency := func(d unit.Dependency) bool { return d.Unit == u.Name }
-	return u.Options.Routes != nil || slices.ContainsFunc(j.Overview.Units, func(other status.UnitSummary) bool {
+	return u.Options.Routes != nil || slices.ContainsFunc(j.Overview.Units, func(other record.UnitSummary) bool {
 		return !isStopped(other) && slices.ContainsFunc(other.Profile.Compose.DependsOn, isDependency)
 	})
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/groupname"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -99,7 +98,7 @@ const maxPlanned = 100_000
 //
 // An instance without data needs no new place if another instance works elsewhere. The sites need a second
 // proxy, and a second machine for each floating address.
-func (j *judge) survivalOf(a api.Application, units []status.UnitSummary) api.Survival {
+func (j *judge) survivalOf(a api.Application, units []record.UnitSummary) api.Survival {
 	if a.Health.State == api.HealthStopped {
 		return api.Survival{}
 	}
@@ -119,7 +118,7 @@ func (j *judge) survivalOf(a api.Application, units []status.UnitSummary) api.Su
 	return s
 }
 
-func (j *judge) caveatsOf(a api.Application, units []status.UnitSummary) (all []caveat) {
+func (j *judge) caveatsOf(a api.Application, units []record.UnitSummary) (all []caveat) {
 	if len(j.machinesWithout("")) < 2 {
 		return []caveat{{Kind: caveatOneMachine}}
 	}
@@ -186,7 +185,7 @@ func (j *judge) caveatsOfStore(lost string) []caveat {
 	return nil
 }
 
-func (j *judge) caveatsOfUnit(u status.UnitSummary, lost string) (all []caveat) {
+func (j *judge) caveatsOfUnit(u record.UnitSummary, lost string) (all []caveat) {
 	about := func(kind caveatKind, detail string) caveat {
 		return caveat{Kind: kind, Machine: j.Overview.MachineName(lost), Subject: u.Name, Detail: detail}
 	}
@@ -250,7 +249,7 @@ func runsProgram(name string) bool {
 }
 
 // canSupply reports whether a machine has all that a unit needs, or can copy it from a machine that is left.
-func (j *judge) canSupply(u status.UnitSummary, target record.Machine, lost string) bool {
+func (j *judge) canSupply(u record.UnitSummary, target record.Machine, lost string) bool {
 	if u.IsSupplied(target.ID) {
 		return true
 	}

@@ -62,8 +62,8 @@ func (m Machines) Judge(o status.Overview) status.Overview {
 		return o
 	}
 	o.States = m.Mark(o.States)
-	judged := map[string]status.UnitSummary{}
-	for _, u := range status.New(o.Layout, o.States).Units {
+	judged := map[string]record.UnitSummary{}
+	for _, u := range status.New(o.Layout, o.States, time.Now()).Units {
 		judged[u.Name] = u
 	}
 	o.Units = slices.Clone(o.Units)

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -30,7 +29,7 @@ func Volume(u record.Unit, others []record.Unit) string {
 
 // Findings names the sole writers that lack a lease. A plan gives none to an instance of a template, and an upgrade
 // changes no stored unit.
-func Findings(units []status.UnitSummary) (all []record.Notice) {
+func Findings(units []record.UnitSummary) (all []record.Notice) {
 	var writers []record.Unit
 	for _, u := range units {
 		if u.Profile.NetworkVolumes != nil && u.DesiredState != record.Inactive && !u.Profile.Compose.OneOff {

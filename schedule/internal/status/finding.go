@@ -22,7 +22,7 @@ func (o Overview) Findings() (all []record.Notice) {
 				Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
 				Subject: u.Name,
 				Text:    u.Name + ": " + u.Problem,
-				Advice:  cmp.Or(lostDataAdvice(o.Layout, u.Name), u.advice()),
+				Advice:  cmp.Or(lostDataAdvice(o.Layout, u.Name), unitAdvice(u)),
 				Problem: true,
 			})
 		}
@@ -79,8 +79,8 @@ func lostVolumes(l *layout.Layout, name string) (machine string, volumes []strin
 	return machine, slices.Compact(volumes)
 }
 
-func (s UnitSummary) advice() string {
-	switch state := s.state(); {
+func unitAdvice(s record.UnitSummary) string {
+	switch state := s.WorstState(); {
 	case len(s.States) == 0:
 		return "See: fleetctl explain " + s.Name
 	case state.Run.Data.Volume != "":

@@ -16,7 +16,7 @@ import (
 )
 
 // recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
-func recentWork(l *layout.Layout, u UnitSummary) (all []record.Notice) {
+func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []record.Notice) {
 	warn := func(kind record.FindingCode, advice, format string, args ...any) {
 		all = append(all, record.Notice{Code: kind, Subject: u.Name, Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice})
 	}
@@ -51,7 +51,7 @@ func recentWork(l *layout.Layout, u UnitSummary) (all []record.Notice) {
 	}
 	if i := slices.IndexFunc(l.Sorted, isAhead); i >= 0 && r.New != r.Old {
 		warn(code.RolloutFailed, advice, "has an older file than %s, because its rollout has failed", l.Sorted[i].Name)
-	} else if time.Since(r.Failed) < 24*time.Hour {
+	} else if now.Sub(r.Failed) < 24*time.Hour {
 		warn(code.RolloutFailed, advice, "has its previous file: %s", r.Message)
 	}
 	return all
@@ -87,7 +87,7 @@ func outdatedTemplates(l *layout.Layout) (all []record.Notice) {
 
 // failedRun reports a job that waits for its trigger after a failure. systemd forgets that in a move or a
 // reboot. The verdict stays OK, because they have not broken the job.
-func failedRun(l *layout.Layout, u UnitSummary) []record.Notice {
+func failedRun(l *layout.Layout, u record.UnitSummary) []record.Notice {
 	run := u.RunOf(u.Hash)
 	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
 		run = last

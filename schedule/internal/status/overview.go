@@ -13,40 +13,23 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Overview tells an operator what runs in the cluster, and why a unit does not.
+// Overview is a [record.Overview] with the layout that it comes from.
 type Overview struct {
-	Machines []record.Machine // sorted by ID
-	Units    []UnitSummary    // sorted by name, without templates
-	Notices  []record.Notice  // the findings that do not show in the verdict on a unit
-	Layout   *layout.Layout
-	Services []record.Service
-	// States are all published states, also of destroyed units, sorted by unit and machine.
-	States []record.UnitState
-	Moves  []record.Move // see [Registry.Moves]
+	record.Overview
+	Layout *layout.Layout
 
 	causes int // the first Notices are about data, and may explain why units are down
 }
 
-// UnitSummary is a unit with its states.
-type UnitSummary struct {
-	record.Unit
-	// States has one state for each machine that should have the unit and has reported it.
-	States []record.UnitState
-	// Problem is the reason why the unit does not work as desired, or "". It is also "" while a rollout, its rollback,
-	// a restart or a move keeps the unit down within its limits. Overview.Notices then has the code "unit-changing".
-	Problem string
-	// Verdicts has a verdict for each machine that should have the unit, and at least one. Verdict
-	// is the worst of them.
-	Verdict  record.Verdict
-	Verdicts []record.Verdict
-	// NoStandby tells what the other machines lack, if the unit could fail over but none of them can take it.
-	NoStandby string
-}
-
 // New returns the overview of a cluster whose agents have published the given states.
-func New(l *layout.Layout, all []record.UnitState) Overview {
-	causes := groupNotices(l, time.Now())
-	o := Overview{Layout: l, Notices: slices.Concat(causes, layoutNotices(l), outdatedTemplates(l)), States: all, causes: len(causes)}
+func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
+	causes := groupNotices(l, now)
+	o := Overview{Layout: l, causes: len(causes)}
+	o.Notices = slices.Concat(causes, layoutNotices(l), outdatedTemplates(l))
+	o.States = all
+	o.Names = l.Names()
+	o.Groups = l.Groups
+	o.Repository = l.Backups
 	o.Machines = slices.SortedFunc(maps.Values(l.Machines), func(a, b record.Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]record.UnitState{}
 	for _, s := range all {
@@ -61,21 +44,21 @@ func New(l *layout.Layout, all []record.UnitState) Overview {
 		if unit.Name(m.Name).IsTemplate() {
 			continue
 		}
-		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
+		s := record.UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
 		s.Application = m.ApplicationName()
 		s.States = slices.DeleteFunc(states[m.Name], func(s record.UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == record.CauseOutdated: // the problem of the machine stands for its units
-		case s.Verdict.Cause == record.CauseLoad && s.state().Run.Data.Volume == "":
+		case s.Verdict.Cause == record.CauseLoad && s.WorstState().Run.Data.Volume == "":
 			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
 		case s.Verdict.Cause == record.CauseExit:
-			failed := s.state()
+			failed := s.WorstState()
 			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
 		case s.Verdict.Kind == record.Unplaced:
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == record.Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
-			if s.isBusy(s.Verdict) {
+			if s.IsBusy(s.Verdict) {
 				s.Problem += ": it is busy, or hangs"
 			}
 		case !s.Verdict.OK:
@@ -92,38 +75,11 @@ func New(l *layout.Layout, all []record.UnitState) Overview {
 				Advice:  "It would not survive its machine. Give a second machine what it lacks",
 			})
 		}
-		o.Notices = append(append(o.Notices, recentWork(l, s)...), failedRun(l, s)...)
+		o.Notices = append(append(o.Notices, recentWork(l, s, now)...), failedRun(l, s)...)
 		o.Units = append(o.Units, s)
 	}
-	o.excuseWork(time.Now())
+	o.excuseWork(now)
 	return o
-}
-
-// state returns the state that the Verdict is about, or the zero state.
-func (s UnitSummary) state() record.UnitState { return s.stateOn(s.Verdict.Machine) }
-
-func (s UnitSummary) stateOn(machine string) record.UnitState {
-	if i := slices.IndexFunc(s.States, func(state record.UnitState) bool { return state.Machine == machine }); i >= 0 {
-		return s.States[i]
-	}
-	return record.UnitState{}
-}
-
-// isBusy reports whether the run that a verdict is about has worked, and is now too slow for its check.
-func (s UnitSummary) isBusy(v record.Verdict) bool {
-	return v.Kind == record.Unhealthy && s.stateOn(v.Machine).Run.Serving == record.ServingUnchecked
-}
-
-// MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.
-func (o Overview) MachineName(id string) string {
-	i, found := slices.BinarySearchFunc(o.Machines, id, func(m record.Machine, id string) int { return strings.Compare(m.ID, id) })
-	switch {
-	case o.Layout != nil && o.Layout.MachineNames[id].Name != "":
-		return o.Layout.MachineName(id)
-	case found:
-		return o.Machines[i].Name()
-	}
-	return record.NameOf("", id)
 }
 
 func layoutNotices(l *layout.Layout) (all []record.Notice) {

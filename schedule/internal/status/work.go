@@ -50,14 +50,14 @@ func workOn(u record.Unit, now time.Time) (_ work, isRunning bool) {
 }
 
 // explains reports whether the verdict on a unit that the work affects is a normal step of that work.
-func (w work) explains(u UnitSummary, v record.Verdict, now time.Time) bool {
+func (w work) explains(u record.UnitSummary, v record.Verdict, now time.Time) bool {
 	switch {
 	case v.OK, v.Kind == record.Starting:
 		return true
 	case v.Kind == record.Unknown, v.Kind == record.Unplaced, v.Cause == record.CauseHung:
 		return false
 	case v.Kind == record.Unhealthy: // a server fails its check until it listens
-		mayBeStarting := !u.isBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
+		mayBeStarting := !u.IsBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
 		return w.isJudged || mayBeStarting
 	}
 	return w.isJudged

@@ -1,9 +1,8 @@
-package status
+package record
 
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -14,7 +13,7 @@ type Baseline map[string]BaselineUnit
 // BaselineUnit is a unit that worked.
 type BaselineUnit struct {
 	Hash         string
-	DesiredState record.State
+	DesiredState State
 	// Machines are the IDs of the machines on which it worked.
 	Machines []string
 	// Waits is true if it waited for its next run.
@@ -28,11 +27,11 @@ func (o Overview) Baseline() Baseline {
 	b := Baseline{}
 	for _, u := range o.Units {
 		worked := BaselineUnit{Hash: u.Hash.String(), DesiredState: u.DesiredState}
-		worked.Unchecked = slices.ContainsFunc(u.States, func(s record.UnitState) bool { return !s.Run.Known && s.Health == "" })
+		worked.Unchecked = slices.ContainsFunc(u.States, func(s UnitState) bool { return !s.Run.Known && s.Health == "" })
 		for _, v := range u.Verdicts {
-			if v.OK && v.Kind != record.Stopped && v.Cause != record.CauseJob { // the result of a running job is open
+			if v.OK && v.Kind != Stopped && v.Cause != CauseJob { // the result of a running job is open
 				worked.Machines = append(worked.Machines, v.Machine)
-				worked.Waits = worked.Waits || v.Kind == record.Waiting
+				worked.Waits = worked.Waits || v.Kind == Waiting
 			}
 		}
 		if worked.Machines != nil {
@@ -57,11 +56,11 @@ func (o Overview) Broken(b Baseline) map[string]string {
 				broken[u.Name] = reason.On(o.MachineName(v.Machine))
 			}
 		}
-		if len(u.Moved) > 0 && u.Moved[0].Cause == record.MoveHeal && slices.Contains(worked.Machines, u.Moved[0].From) && u.Machine != u.Moved[0].From {
+		if len(u.Moved) > 0 && u.Moved[0].Cause == MoveHeal && slices.Contains(worked.Machines, u.Moved[0].From) && u.Machine != u.Moved[0].From {
 			broken[u.Name] = "kept failing on " + o.MachineName(u.Moved[0].From) + ", and was moved"
 		}
 		for _, id := range worked.Machines {
-			if u.Global() && !slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == id }) {
+			if u.Global() && !slices.ContainsFunc(u.Verdicts, func(v Verdict) bool { return v.Machine == id }) {
 				broken[u.Name] = "is missing on " + o.MachineName(id)
 			}
 		}
@@ -70,17 +69,17 @@ func (o Overview) Broken(b Baseline) map[string]string {
 }
 
 // fault adapts a verdict to the question whether a unit is worse than before.
-func (b BaselineUnit) fault(u UnitSummary, v record.Verdict) record.Verdict {
+func (b BaselineUnit) fault(u UnitSummary, v Verdict) Verdict {
 	var state unit.State
-	if i := slices.IndexFunc(u.States, func(s record.UnitState) bool { return s.Machine == v.Machine }); i >= 0 {
+	if i := slices.IndexFunc(u.States, func(s UnitState) bool { return s.Machine == v.Machine }); i >= 0 {
 		state = u.States[i].State
 	}
 	switch {
-	case v.Kind == record.Unhealthy:
+	case v.Kind == Unhealthy:
 		v.OK = b.Unchecked
-	case v.Kind == record.Starting: // a trigger or a pause begins the next run
-		v.OK = state.Hash == u.Hash && (b.Waits || u.DesiredState == record.Loaded)
-	case v.Kind == record.Stopped && state.Active == "failed": // it is only loaded, and ran for another unit
+	case v.Kind == Starting: // a trigger or a pause begins the next run
+		v.OK = state.Hash == u.Hash && (b.Waits || u.DesiredState == Loaded)
+	case v.Kind == Stopped && state.Active == "failed": // it is only loaded, and ran for another unit
 		v.OK, v.Reason = false, "has failed ("+state.Result+")"
 	}
 	return v

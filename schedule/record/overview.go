@@ -1,0 +1,70 @@
+package record
+
+import (
+	"slices"
+	"strings"
+)
+
+// Overview tells an operator what runs in the cluster, and why a unit does not.
+type Overview struct {
+	Machines []Machine     // sorted by ID
+	Units    []UnitSummary // sorted by name, without templates
+	Notices  []Notice      // the findings that do not show in the verdict on a unit
+	Services []Service
+	// States are all published states, also of destroyed units, sorted by unit and machine.
+	States []UnitState
+	Moves  []Move
+	// Names also has machines that are down.
+	Names      Names
+	Groups     VolumeGroups
+	Repository Repository
+}
+
+// Unit returns the unit with a name.
+func (o Overview) Unit(name string) (_ Unit, exists bool) {
+	i, exists := slices.BinarySearchFunc(o.Units, name, func(u UnitSummary, name string) int { return strings.Compare(u.Name, name) })
+	if !exists {
+		return Unit{}, false
+	}
+	return o.Units[i].Unit, true
+}
+
+// MachineName is like [Names.Of]. Without Names it knows only the registered machines.
+func (o Overview) MachineName(id string) string {
+	i, found := slices.BinarySearchFunc(o.Machines, id, func(m Machine, id string) int { return strings.Compare(m.ID, id) })
+	if found && o.Names[id].Name == "" {
+		return o.Machines[i].Name()
+	}
+	return o.Names.Of(id)
+}
+
+// UnitSummary is a unit with its states.
+type UnitSummary struct {
+	Unit
+	// States has one state for each machine that should have the unit and has reported it.
+	States []UnitState
+	// Problem is the reason why the unit does not work as desired, or "". It is also "" while a rollout, its rollback,
+	// a restart or a move keeps the unit down within its limits. Overview.Notices then has the code "unit-changing".
+	Problem string
+	// Verdicts has a verdict for each machine that should have the unit, and at least one. Verdict
+	// is the worst of them.
+	Verdict  Verdict
+	Verdicts []Verdict
+	// NoStandby tells what the other machines lack, if the unit could fail over but none of them can take it.
+	NoStandby string
+}
+
+// WorstState returns the state that the Verdict is about, or the zero state.
+func (s UnitSummary) WorstState() UnitState { return s.stateOn(s.Verdict.Machine) }
+
+func (s UnitSummary) stateOn(machine string) UnitState {
+	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == machine }); i >= 0 {
+		return s.States[i]
+	}
+	return UnitState{}
+}
+
+// IsBusy reports whether the run that a verdict is about has worked, and is now too slow for its check.
+func (s UnitSummary) IsBusy(v Verdict) bool {
+	return v.Kind == Unhealthy && s.stateOn(v.Machine).Run.Serving == ServingUnchecked
+}
