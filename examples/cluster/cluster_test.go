@@ -16,7 +16,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -146,7 +146,7 @@ func TestErrorOfAFailedUnitHasItsJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, step := range []func(context.Context) error{
-		d.startStore, d.bootMachines, func(ctx context.Context) error { return d.submit(ctx, bad, record.Launched) },
+		d.startStore, d.bootMachines, func(ctx context.Context) error { return d.submit(ctx, bad, registry.Launched) },
 	} {
 		if err := step(t.Context()); err != nil {
 			t.Fatal(err)

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -163,7 +162,7 @@ func (d *demo) startUnits(ctx context.Context) error {
 	for _, u := range d.units {
 		names := []string{u.Name}
 		if unit.Name(u.Name).IsTemplate() {
-			if err := d.submit(ctx, u, record.Inactive); err != nil {
+			if err := d.submit(ctx, u, registry.Inactive); err != nil {
 				return err
 			}
 			names = nil
@@ -172,7 +171,7 @@ func (d *demo) startUnits(ctx context.Context) error {
 			}
 		}
 		for _, name := range names {
-			if err := d.submit(ctx, unit.Unit{Name: name, File: u.File}, record.Launched); err != nil {
+			if err := d.submit(ctx, unit.Unit{Name: name, File: u.File}, registry.Launched); err != nil {
 				return err
 			}
 		}
@@ -187,7 +186,7 @@ func (d *demo) startUnits(ctx context.Context) error {
 
 // submit creates a unit. If the unit exists, from an earlier run or an earlier
 // attempt, submit updates its file and desired state.
-func (d *demo) submit(ctx context.Context, u unit.Unit, desired record.State) error {
+func (d *demo) submit(ctx context.Context, u unit.Unit, desired registry.State) error {
 	return d.retry(ctx, func() error {
 		err := d.registry.CreateUnit(ctx, u.Name, u.File, desired)
 		if !errors.Is(err, registry.ErrUnitExists) {
@@ -529,7 +528,7 @@ func (d *demo) awaitUnits(ctx context.Context) error {
 func (d *demo) notRunning(down *machine) string {
 	for _, u := range d.cache.Units() {
 		switch {
-		case u.DesiredState != record.Launched:
+		case u.DesiredState != registry.Launched:
 		case u.Global():
 			for _, m := range d.machines {
 				if m != down && !d.activeOn(u, m.id) {
@@ -550,17 +549,17 @@ func (d *demo) notRunning(down *machine) string {
 }
 
 // active reports whether a unit is active on the machine where it is scheduled.
-func (d *demo) active(u record.Unit) bool { return d.activeOn(u, u.Machine) }
+func (d *demo) active(u registry.Unit) bool { return d.activeOn(u, u.Machine) }
 
-func (d *demo) activeOn(u record.Unit, machine string) bool {
-	return slices.ContainsFunc(d.cache.States(u.Name), func(st record.UnitState) bool {
+func (d *demo) activeOn(u registry.Unit, machine string) bool {
+	return slices.ContainsFunc(d.cache.States(u.Name), func(st registry.UnitState) bool {
 		return st.Machine == machine && st.State.Active == "active"
 	})
 }
 
 // describe returns the state of a unit on a machine, and the last two lines of
 // its journal. The last line alone often says only that the unit has failed.
-func (d *demo) describe(u record.Unit, machine string) string {
+func (d *demo) describe(u registry.Unit, machine string) string {
 	if machine == "" {
 		return u.Name + " is on no machine"
 	}

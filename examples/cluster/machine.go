@@ -25,7 +25,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -150,7 +149,7 @@ func (m *machine) startFleet(ctx context.Context, s *session) error {
 	reg := registry.New(s.store, registry.Config{Timeout: 2 * time.Second, Logger: m.log})
 	s.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: s.units, TTL: ttl, Logger: m.log,
-		Machine: record.Machine{
+		Machine: registry.Machine{
 			ID: m.id, PublicIP: m.ip, Metadata: pairs(fleet.Lookup("FLEET_METADATA")), Version: "strake", Identity: m.id,
 		},
 	})

@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
@@ -81,7 +80,7 @@ func newCluster(t *testing.T) (*api.Client, *memory.Runner) {
 	store := kvmemory.New()
 	reg := registry.New(store, registry.Config{SecretKey: "a key of 32 bytes for this test."})
 	runner := memory.New()
-	machine, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: record.Machine{ID: "m1"}})
+	machine, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: registry.Machine{ID: "m1"}})
 	ok(t, err)
 	scheduler, err := engine.New(engine.Config{Registry: reg, MachineID: "m1"})
 	ok(t, err)

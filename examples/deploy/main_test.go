@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -29,7 +28,7 @@ func Example() {
 	go httpapi.Serve(ctx, httpapi.Config{Store: memory.New()}, etcd)
 	runner := must(process.Open(ctx, process.Config{}))
 	defer runner.Close(ctx)
-	cfg := fleet.Config{Runner: runner, Machine: record.Machine{ID: "m1"}}
+	cfg := fleet.Config{Runner: runner, Machine: registry.Machine{ID: "m1"}}
 	endpoint, socket := "http://"+etcd.Addr().String(), dir+"/fleet.sock"
 
 	store := must(client.New(client.Config{Endpoints: []string{endpoint}}))

@@ -13,7 +13,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -26,7 +25,7 @@ func Example() {
 	defer os.RemoveAll(dir)
 	runner := must(process.Open(ctx, process.Config{}))
 	defer runner.Close(ctx)
-	f := must(fleet.Open(ctx, fleet.Config{Registry: registry.New(memory.New(), registry.Config{}), Runner: runner, Machine: record.Machine{ID: "m1"}}))
+	f := must(fleet.Open(ctx, fleet.Config{Registry: registry.New(memory.New(), registry.Config{}), Runner: runner, Machine: registry.Machine{ID: "m1"}}))
 	defer f.Close()
 	go f.Run(ctx, must(fleet.ListenSocket(dir+"/fleet.sock")))
 	<-f.Joined()
@@ -43,7 +42,7 @@ func Example() {
 		must(0, plan.Apply(ctx, client, deploy.WaitOptions{Grace: time.Millisecond}))
 		must(0, client.WaitForStatus(ctx, 0, func(s api.Status) bool {
 			_, hasSecond := s.Units["worker@2.service"]
-			return hasSecond == (webs == 2) && s.Units[fmt.Sprintf("worker@%d.service", webs)].Verdict.Kind == record.Working
+			return hasSecond == (webs == 2) && s.Units[fmt.Sprintf("worker@%d.service", webs)].Verdict.Kind == registry.Working
 		}))
 		fmt.Println("workers:", webs)
 	}

@@ -47,6 +47,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -122,6 +123,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
+
 // Agent runs the units of one machine. Its methods are safe for concurrent use.
 //
 // Run has these goroutines, which end with its context:
@@ -153,9 +156,9 @@ type Agent struct {
 	done      chan struct{}                   // closed when Run has returned
 
 	mu           sync.Mutex
-	cancel       context.CancelFunc     // ends Run; nil before Run
-	shutdown     bool                   // Shutdown was called
-	registration *registry.Registration // nil until the machine is registered
+	cancel       context.CancelFunc        // ends Run; nil before Run
+	shutdown     bool                      // Shutdown was called
+	registration *recordstore.Registration // nil until the machine is registered
 }
 
 // New returns an agent. Call Run to start it.
@@ -172,7 +175,7 @@ func New(cfg Config) (*Agent, error) {
 		return nil, fmt.Errorf("agent config: TTL %v is less than a second", cfg.TTL)
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	saved := &stateFile{registry: cfg.Registry, path: cfg.StateFile}
+	saved := &stateFile{registry: cfg.records(), path: cfg.StateFile}
 	if err := saved.read(); err != nil {
 		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)
 	}
@@ -187,14 +190,14 @@ func New(cfg Config) (*Agent, error) {
 		ttl:     ttl,
 		earlier: newEarlierLease(cfg),
 		leases: &leases{
-			registry: cfg.Registry, fencer: cfg.Fencer, machine: cfg.Machine, log: cfg.Logger,
+			registry: cfg.records(), fencer: cfg.Fencer, machine: cfg.Machine, log: cfg.Logger,
 			wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), byUnit: map[string]*lease{},
 		},
 		powerOff:  &powerOff{wake: make(chan struct{}, 1), stopped: make(chan struct{})},
 		saved:     saved,
 		cfg:       cfg,
-		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, ttl, cfg.Logger),
-		events:    recorder.New(cfg.Registry, cfg.Logger),
+		publisher: newPublisher(cfg.records(), cfg.Machine.ID, ttl, cfg.Logger),
+		events:    recorder.New(cfg.records(), cfg.Logger),
 		returned:  make(chan struct{}, 1),
 		asked:     make(chan struct{}, 1),
 		joined:    make(chan struct{}),
@@ -209,7 +212,7 @@ func (a *Agent) Joined() <-chan struct{} { return a.joined }
 func (a *Agent) Registration() *registry.Registration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.registration
+	return (*registry.Registration)(a.registration)
 }
 
 // Run registers the machine and runs its units until ctx ends. Then it returns
@@ -252,24 +255,24 @@ func (a *Agent) Run(ctx context.Context) error {
 	goroutines.Go(func() { a.events.Run(ctx) })
 	goroutines.Go(func() { a.publisher.run(ctx, reg) })
 	a.reconcile(ctx, machine, stopAlone)
-	if err := context.Cause(ctx); errors.Is(err, registry.ErrSuperseded) {
+	if err := context.Cause(ctx); errors.Is(err, recordstore.ErrSuperseded) {
 		return err
 	}
 	return nil
 }
 
 // join registers the machine. It fails only if ctx ends.
-func (a *Agent) join(ctx context.Context, m record.Machine) (reg *registry.Registration, err error) {
+func (a *Agent) join(ctx context.Context, m record.Machine) (reg *recordstore.Registration, err error) {
 	incarnation := rand.Text()
 	err = a.retry(ctx, "machine registration failed", func() error {
-		hasReturned, err := a.cfg.Registry.HasSeen(ctx, m.ID)
+		hasReturned, err := a.cfg.records().HasSeen(ctx, m.ID)
 		if hasReturned {
 			wait.Notify(a.returned)
 		}
 		if err == nil {
 			ttl := a.ttl.wanted()
 			a.ttl.setRegistered(ttl)
-			reg, err = a.cfg.Registry.Join(ctx, m, incarnation, ttl)
+			reg, err = a.cfg.records().Join(ctx, m, incarnation, ttl)
 		}
 		return err
 	})
@@ -286,7 +289,7 @@ func (a *Agent) join(ctx context.Context, m record.Machine) (reg *registry.Regis
 
 // heartbeat renews the registration until ctx ends. It returns an error if
 // another agent has registered the machine.
-func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error {
+func (a *Agent) heartbeat(ctx context.Context, reg *recordstore.Registration) error {
 	for delay, last := a.ttl.untilHeartbeat(), time.Now(); ; {
 		select {
 		case <-ctx.Done():
@@ -311,7 +314,7 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 			if a.publisher.isCaughtUp() {
 				a.earlier.save(reg.Lease().ID)
 			}
-		case errors.Is(err, registry.ErrSuperseded):
+		case errors.Is(err, recordstore.ErrSuperseded):
 			return err
 		default:
 			a.cfg.Logger.Warn("heartbeat failed, retrying", "err", err)
@@ -384,7 +387,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		a.leases.releaseAll(ctx)
 	}
 	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear(), a.earlier.forget())
-	reg := a.Registration()
+	reg := (*recordstore.Registration)(a.Registration())
 	if reg == nil {
 		return err
 	}

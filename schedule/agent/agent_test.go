@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -31,8 +32,8 @@ const (
 // env is an agent with a registry and a fake Runner, in a synctest bubble.
 type env struct {
 	*testing.T
-	store   *unreliableStore   // used by the agent
-	reg     *registry.Registry // used by the test; always reachable
+	store   *unreliableStore      // used by the agent
+	reg     *recordstore.Registry // used by the test; always reachable
 	runner  *faultyRunner
 	secrets string // directory
 	agent   *agent.Agent
@@ -44,7 +45,7 @@ func withAgent(t *testing.T, f func(*env)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		t.Cleanup(func() { store.Close() })
-		e := &env{T: t, store: &unreliableStore{Store: store}, reg: registry.New(store, registry.Config{SecretKey: secretKey}), runner: newFaultyRunner(), secrets: t.TempDir()}
+		e := &env{T: t, store: &unreliableStore{Store: store}, reg: recordstore.New(store, recordstore.Config{SecretKey: secretKey}), runner: newFaultyRunner(), secrets: t.TempDir()}
 		e.startAgent()
 		f(e)
 		e.stop()
@@ -552,7 +553,7 @@ func TestOldAgentEndsWhenANewOneRegisters(t *testing.T) {
 		time.Sleep(ttl)
 		select {
 		case err := <-earlier:
-			if !errors.Is(err, registry.ErrSuperseded) {
+			if !errors.Is(err, recordstore.ErrSuperseded) {
 				t.Errorf("got %v, want ErrSuperseded", err)
 			}
 		default:

@@ -13,8 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,7 +31,7 @@ func (a *Agent) RunAlone(ctx context.Context) {
 			return
 		}
 		if len(a.saved.units()) > 0 {
-			_, err := a.cfg.Registry.Machines(ctx)
+			_, err := a.cfg.records().Machines(ctx)
 			hasStore = err == nil || ctx.Err() != nil
 		}
 	}
@@ -71,12 +71,12 @@ func (a *Agent) ActiveUnits(ctx context.Context) (active []record.Unit, err erro
 
 // stateFile is Config.StateFile. It is safe for concurrent use.
 type stateFile struct {
-	registry *registry.Registry
+	registry *recordstore.Registry
 	path     string
 
 	mu         sync.Mutex
-	data       []byte              // as on the disk
-	assignment registry.Assignment // of data
+	data       []byte                 // as on the disk
+	assignment recordstore.Assignment // of data
 }
 
 func (f *stateFile) read() (err error) {
@@ -90,14 +90,14 @@ func (f *stateFile) read() (err error) {
 }
 
 // units returns a copy of the content.
-func (f *stateFile) units() registry.Assignment {
+func (f *stateFile) units() recordstore.Assignment {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Collect(maps.All(f.assignment))
 }
 
 // write replaces the file if its content changes.
-func (f *stateFile) write(a registry.Assignment) error {
+func (f *stateFile) write(a recordstore.Assignment) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	data, err := f.registry.EncodeAssignment(a, f.data)
@@ -158,7 +158,7 @@ func (r *reconciler) save() bool {
 // remember adds a prepared unit to the next state file.
 func (r *reconciler) remember(u desiredUnit, secrets map[string][]byte, images unit.Images) {
 	if !r.alone && r.saved.path != "" {
-		r.assignment[u.Name], r.unsaved = registry.AssignedUnit{Unit: u.original(), Secrets: secrets, Images: images}, true
+		r.assignment[u.Name], r.unsaved = recordstore.AssignedUnit{Unit: u.original(), Secrets: secrets, Images: images}, true
 	}
 }
 
@@ -187,7 +187,7 @@ func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Tim
 		keep := !u.Global() && r.desired[name].Name == "" && time.Since(r.begun) < returnWait
 		if keep {
 			now, err := r.registry.Unit(ctx, name)
-			keep = !errors.Is(err, registry.ErrUnitNotFound) &&
+			keep = !errors.Is(err, recordstore.ErrUnitNotFound) &&
 				(err != nil || now.DesiredState != record.Inactive && (now.Machine == "" || now.Machine == r.machine.ID))
 		}
 		if !keep {

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -31,7 +32,7 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		t.Cleanup(func() { store.Close() })
-		s := &slowSite{env: &env{T: t, reg: registry.New(store, registry.Config{}), runner: newFaultyRunner()}}
+		s := &slowSite{env: &env{T: t, reg: recordstore.New(store, recordstore.Config{}), runner: newFaultyRunner()}}
 		s.delay.Store(int64(delay))
 		var network memnet.Network
 		var err error
@@ -40,7 +41,7 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		defer s.listener.Close()
 		go s.serve(t.Context())
 		a, err := agent.New(agent.Config{
-			Registry:    s.reg,
+			Registry:    (*registry.Registry)(s.reg),
 			Runner:      s.runner,
 			Machine:     record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{record.ServicesFact: "yes"}},
 			Dial:        network.Dial,

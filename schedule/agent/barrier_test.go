@@ -7,6 +7,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +17,7 @@ func TestABarrierHoldsAUnitAndItsTimerUntilItEnds(t *testing.T) {
 		e.ok(<-e.ended)
 		var isOver atomic.Bool
 		a, err := agent.New(agent.Config{
-			Registry: e.reg, Runner: e.runner, Machine: record.Machine{ID: "m1", Identity: "disk-1"}, TTL: ttl, Heal: true,
+			Registry: (*registry.Registry)(e.reg), Runner: e.runner, Machine: record.Machine{ID: "m1", Identity: "disk-1"}, TTL: ttl, Heal: true,
 			Barrier: func(u unit.Unit) string {
 				if isOver.Load() || u.Name == "free.service" || u.Name == "job.timer" {
 					return ""

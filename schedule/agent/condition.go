@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -38,7 +38,7 @@ func (a *Agent) conditions(ctx context.Context) record.Conditions {
 }
 
 // keepDescribing publishes changed facts and conditions until ctx ends. The machine m is registered.
-func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, m record.Machine) {
+func (a *Agent) keepDescribing(ctx context.Context, reg *recordstore.Registration, m record.Machine) {
 	_, finds := a.cfg.Runner.(unit.FactFinder)
 	// The engine records a loss a moment after the return, so the events are read in two rounds.
 	for reads, described, isStored := 0, time.Now(), true; ; {
@@ -73,7 +73,7 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 
 // countLosses reads the events, because a machine that loses power cannot count for itself.
 func (a *Agent) countLosses(ctx context.Context) error {
-	events, err := a.cfg.Registry.Events(ctx, time.Now().Add(-lossWindow))
+	events, err := a.cfg.records().Events(ctx, time.Now().Add(-lossWindow))
 	events = slices.DeleteFunc(events, func(e record.Event) bool {
 		isInFuture := time.Until(e.Time) > record.MaxClockOffset // it would count for as long as its clock was ahead
 		return e.Kind != record.EventMachineLost || e.Machine != a.cfg.Machine.ID || isInFuture

@@ -7,9 +7,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -106,9 +106,9 @@ func (r *reconciler) lookAt(ctx context.Context, name string, u *remoteUnit) *re
 }
 
 // read judges a unit on its machine. For a global unit, one machine on which it works is enough.
-func (l *remoteLook) read(ctx context.Context, reg *registry.Registry, name string) error {
+func (l *remoteLook) read(ctx context.Context, reg *recordstore.Registry, name string) error {
 	u, err := reg.Unit(ctx, name)
-	if errors.Is(err, registry.ErrUnitNotFound) {
+	if errors.Is(err, recordstore.ErrUnitNotFound) {
 		return nil
 	}
 	if err != nil {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -25,7 +24,7 @@ func Example() {
 	a, err := agent.New(agent.Config{
 		Registry: reg,
 		Runner:   runner,
-		Machine:  record.Machine{ID: "m1"},
+		Machine:  registry.Machine{ID: "m1"},
 		TTL:      2 * time.Second,
 	})
 	if err != nil {
@@ -46,7 +45,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := reg.CreateUnit(ctx, "hello.service", file, record.Launched); err != nil {
+	if err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched); err != nil {
 		log.Fatal(err)
 	}
 	if err := reg.Schedule(ctx, "hello.service", "m1"); err != nil {
@@ -54,7 +53,7 @@ func Example() {
 	}
 	for range cache.Changed() {
 		cache.TakeChanges()
-		if u, ok := cache.Unit("hello.service"); ok && u.ActualState == record.Launched {
+		if u, ok := cache.Unit("hello.service"); ok && u.ActualState == registry.Launched {
 			fmt.Println(u.Name, "is", u.ActualState, "on", u.Machine)
 			break
 		}

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -35,7 +35,7 @@ type loadedFile struct {
 }
 
 // recall learns the files that an earlier agent has loaded, from the state file or else from its published states.
-func (p *previousFiles) recall(ctx context.Context, reg *registry.Registry, units []record.Unit, saved registry.Assignment, published map[string]record.UnitState) {
+func (p *previousFiles) recall(ctx context.Context, reg *recordstore.Registry, units []record.Unit, saved recordstore.Assignment, published map[string]record.UnitState) {
 	for _, u := range units {
 		hash := published[u.Name].State.Hash
 		if e, ok := saved[u.Name]; ok {

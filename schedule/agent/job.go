@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // jobs follows the runs of jobs and Persistent= timers, and writes them to the registry. It is owned by the
 // reconciler. Jobs with Once=yes also have a [gate].
 type jobs struct {
-	registry  *registry.Registry
+	registry  *recordstore.Registry
 	machine   string
 	alone     bool   // the registry is away
 	gatesDir  string // Config.JobsDir
@@ -144,7 +144,7 @@ func (js *jobs) hasUnrecordedRun(name string) bool {
 }
 
 // storeRun skips an outdated run, as a machine has after a partition.
-func storeRun(ctx context.Context, reg *registry.Registry, u desiredUnit, run record.JobRun) error {
+func storeRun(ctx context.Context, reg *recordstore.Registry, u desiredUnit, run record.JobRun) error {
 	now, err := reg.Unit(ctx, u.Name)
 	if err != nil {
 		return err

@@ -10,8 +10,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -34,7 +34,7 @@ const (
 //
 // The renewals have a goroutine of their own, so a busy reconciler stops no unit.
 type leases struct {
-	registry *registry.Registry
+	registry *recordstore.Registry
 	fencer   unit.Fencer // may be nil
 	machine  record.Machine
 	log      *slog.Logger
@@ -46,7 +46,7 @@ type leases struct {
 }
 
 type lease struct {
-	*registry.UnitLease
+	*recordstore.UnitLease
 	since    time.Time     // when it was first wanted; constant
 	ttl      time.Duration // 0 if the lease must be released
 	deadline time.Time     // of the unit; zero without the lease
@@ -152,7 +152,7 @@ func (ls *leases) keep(ctx context.Context, name string, l *lease, ttl time.Dura
 		err := l.Keep(ctx, ttl)
 		// A store gets leases a moment after its cluster has reached their level.
 		hasNoLeases := errors.Is(err, errors.ErrUnsupported) && time.Since(l.since) > unit.MinLease
-		if _, isHeld := errors.AsType[*registry.LeaseHeldError](err); err != nil && !isHeld && !hasNoLeases {
+		if _, isHeld := errors.AsType[*recordstore.LeaseHeldError](err); err != nil && !isHeld && !hasNoLeases {
 			ls.log.Debug("failed to renew a lease", "unit", name, "err", err)
 			return errNoQuorum // the text of a failure would change the published state each time
 		}
@@ -161,7 +161,7 @@ func (ls *leases) keep(ctx context.Context, name string, l *lease, ttl time.Dura
 	if ctx.Err() != nil {
 		return
 	}
-	_, isHeld := errors.AsType[*registry.LeaseHeldError](err)
+	_, isHeld := errors.AsType[*recordstore.LeaseHeldError](err)
 	if isHeld {
 		ls.forbid(name)
 	}
@@ -215,7 +215,7 @@ func (ls *leases) releaseAll(ctx context.Context) {
 // the last agent ended, so they cannot wait for the registration and the reconciler.
 func (a *Agent) resumeLeases(ctx context.Context) {
 	saved := a.saved.units()
-	maps.DeleteFunc(saved, func(_ string, e registry.AssignedUnit) bool { return e.Unit.Options.AtMostOnce == 0 })
+	maps.DeleteFunc(saved, func(_ string, e recordstore.AssignedUnit) bool { return e.Unit.Options.AtMostOnce == 0 })
 	if len(saved) == 0 {
 		return
 	}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -83,14 +83,14 @@ func (l *leftovers) follow(desired map[string]desiredUnit, actual map[string]uni
 }
 
 // hasLeft reports whether a unit is destroyed, is unloaded by a user, or has another machine.
-func (round *leftoverRound) hasLeft(ctx context.Context, reg *registry.Registry, name, machine string) bool {
+func (round *leftoverRound) hasLeft(ctx context.Context, reg *recordstore.Registry, name, machine string) bool {
 	if slices.Contains(round.desired, name) {
 		return false
 	}
 	now, err := reg.Unit(ctx, name)
 	created, wasHere := round.gone[name]
 	switch {
-	case errors.Is(err, registry.ErrUnitNotFound):
+	case errors.Is(err, recordstore.ErrUnitNotFound):
 		return true
 	case err != nil:
 	case wasHere && created != now.Created, now.DesiredState == record.Inactive, now.Global():

@@ -14,15 +14,15 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // marks compares the volumes of this machine with their records, and marks them. See package epoch. Its methods
 // run in chores.
 type marks struct {
-	registry *registry.Registry
+	registry *recordstore.Registry
 	marker   unit.VolumeMarker // may be nil
 	pool     Pool              // may be nil
 	machine  string

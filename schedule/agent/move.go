@@ -11,9 +11,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -119,14 +119,14 @@ func (r *reconciler) prepareUnits(ctx context.Context, m record.Move) error {
 		err := r.fetch(ctx, m.Volumes, func() (record.Unit, error) {
 			u, err := r.registry.Unit(ctx, name)
 			if err == nil && u.DesiredState == record.Inactive { // it will not start
-				err = registry.ErrUnitNotFound
+				err = recordstore.ErrUnitNotFound
 			}
 			if err == nil && i == 0 && m.Cause == record.MoveRollout && u.RollingOut() {
 				return withFile(ctx, r.registry, u, u.Rollout.New)
 			}
 			return u, err
 		})
-		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return fmt.Errorf("%s cannot be prepared: %w", name, err)
 		}
 	}
@@ -190,7 +190,7 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *record.R
 }
 
 // withFile returns a unit with another file of the registry.
-func withFile(ctx context.Context, reg *registry.Registry, u record.Unit, h unit.Hash) (record.Unit, error) {
+func withFile(ctx context.Context, reg *recordstore.Registry, u record.Unit, h unit.Hash) (record.Unit, error) {
 	f, err := reg.File(ctx, h)
 	if err != nil {
 		return u, err
@@ -241,7 +241,7 @@ func persist(ctx context.Context, request func() error) (err error) {
 		if err = ctx.Err(); err == nil {
 			err = request()
 		}
-		if errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, registry.ErrMoveChanged) {
+		if errors.Is(err, recordstore.ErrUnitNotFound) || errors.Is(err, recordstore.ErrMoveChanged) {
 			return nil
 		}
 		return err

@@ -71,7 +71,7 @@ func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	ctx, cancel = context.WithTimeout(ctx, partingWait)
 	defer cancel()
 	return wait.Until(ctx, func() error {
-		o, err := a.cfg.Registry.Overview(ctx)
+		o, err := a.cfg.records().Overview(ctx)
 		for _, u := range o.Units {
 			if slices.Contains(a.powerOff.units, u.Name) && (u.Verdict.Kind == record.Starting || u.Machine == a.cfg.Machine.ID) {
 				return fmt.Errorf("unit %s %s", u.Name, u.Verdict)

@@ -12,8 +12,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,13 +31,13 @@ const lateWrites = 30 * time.Second
 // publisher writes the states of the machine's units to the registry. It writes changes
 // immediately, and keeps the entries alive, see [registry.Registration.Lease]. It retries failed writes.
 type publisher struct {
-	reg     *registry.Registry
+	reg     *recordstore.Registry
 	machine string
 	ttl     *machineTTL
 	log     *slog.Logger
 	changed chan struct{} // capacity 1; has an element if records may have changed
 
-	registration *registry.Registration // set by run
+	registration *recordstore.Registration // set by run
 
 	mu      sync.Mutex
 	units   map[string]*publication // guarded by mu
@@ -90,7 +90,7 @@ type publication struct {
 
 func (p *publication) upToDate() bool { return !p.unknown && p.published == p.current }
 
-func newPublisher(reg *registry.Registry, machine string, ttl *machineTTL, log *slog.Logger) *publisher {
+func newPublisher(reg *recordstore.Registry, machine string, ttl *machineTTL, log *slog.Logger) *publisher {
 	return &publisher{reg: reg, machine: machine, ttl: ttl, log: log, changed: make(chan struct{}, 1), units: map[string]*publication{}}
 }
 
@@ -134,7 +134,7 @@ func (p *publisher) set(current map[string]unitReport) {
 }
 
 // run writes to the registry until ctx ends.
-func (p *publisher) run(ctx context.Context, reg *registry.Registration) {
+func (p *publisher) run(ctx context.Context, reg *recordstore.Registration) {
 	p.registration = reg
 	period := p.ttl.refreshPeriod()
 	refresh := time.NewTicker(period)

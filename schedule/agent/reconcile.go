@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -41,7 +41,7 @@ const (
 // The reconciler is owned by one goroutine. The Runner keeps the state of the
 // units, so after a restart a new reconciler continues with the same units.
 type reconciler struct {
-	registry  *registry.Registry
+	registry  *recordstore.Registry
 	runner    unit.Runner
 	publisher *publisher
 	events    *recorder.Recorder
@@ -64,9 +64,9 @@ type reconciler struct {
 
 	alone      bool // the desired units come from the state file, and the registry is away
 	saved      *stateFile
-	assignment registry.Assignment // the next content of saved
-	unsaved    bool                // assignment or desired has changed since the last save
-	returning  registry.Assignment // see keepReturning
+	assignment recordstore.Assignment // the next content of saved
+	unsaved    bool                   // assignment or desired has changed since the last save
+	returning  recordstore.Assignment // see keepReturning
 	begun      time.Time
 
 	machine   record.Machine
@@ -119,9 +119,9 @@ type retry struct {
 // reconcile follows the registry and the Runner, and runs the reconciler until
 // ctx ends.
 func (a *Agent) reconcile(ctx context.Context, m record.Machine, stopAlone func()) {
-	var cache *registry.Cache
+	var cache *recordstore.Cache
 	err := a.retry(ctx, "registry read failed", func() (err error) {
-		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: m.ID})
+		cache, err = a.cfg.records().Follow(ctx, recordstore.Scope{Machine: m.ID})
 		return err
 	})
 	if err != nil {
@@ -147,7 +147,7 @@ func (a *Agent) readPublished(ctx context.Context, units []record.Unit) (map[str
 	var mu sync.Mutex // guards published
 	errs := forEach(names, func(name string) error {
 		return a.retry(ctx, "registry read failed", func() error {
-			states, err := a.cfg.Registry.States(ctx, name)
+			states, err := a.cfg.records().States(ctx, name)
 			if i := slices.IndexFunc(states, func(s record.UnitState) bool { return s.Machine == a.cfg.Machine.ID }); i >= 0 {
 				mu.Lock()
 				defer mu.Unlock()
@@ -160,11 +160,11 @@ func (a *Agent) readPublished(ctx context.Context, units []record.Unit) (map[str
 }
 
 // runReconciler returns when ctx ends. Without a cache, the machine is alone.
-func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *registry.Cache, published map[string]record.UnitState) {
+func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *recordstore.Cache, published map[string]record.UnitState) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: newSecretFiles(a.cfg),
-		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
+		registry: a.cfg.records(), machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
 		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Copier,
 	}
@@ -269,7 +269,7 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *regi
 }
 
 // readDesired sets the desired units. The channel signals their next change.
-func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
+func (r *reconciler) readDesired(cache *recordstore.Cache) <-chan struct{} {
 	if r.alone {
 		r.desired = r.boundUnits()
 		return nil

@@ -12,8 +12,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,13 +24,13 @@ import (
 //  3. systemd copies the files to $CREDENTIALS_DIRECTORY, which only the unit can read.
 //  4. removeUnused deletes a file when the last unit that needs it leaves the machine.
 type secretFiles struct {
-	registry *registry.Registry
+	registry *recordstore.Registry
 	dir      string // "" if the machine has no such files
 	inRunner bool   // the Runner needs no files
 }
 
 func newSecretFiles(cfg Config) secretFiles {
-	return secretFiles{registry: cfg.Registry, dir: cfg.SecretsDir, inRunner: isSimulated(cfg.Runner)}
+	return secretFiles{registry: cfg.records(), dir: cfg.SecretsDir, inRunner: isSimulated(cfg.Runner)}
 }
 
 func (f secretFiles) addCredentials(desired map[string]desiredUnit) {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -41,7 +41,7 @@ const (
 //
 // It is owned by the reconciler. Without a Supplier it does nothing.
 type supplies struct {
-	registry *registry.Registry
+	registry *recordstore.Registry
 	supplier unit.Supplier // may be nil
 	machine  string
 	chores   *chores
@@ -450,7 +450,7 @@ func checkImages(c *candidate) decision {
 
 // use passes the images of a unit to the Runner, and returns them. The images of the state file count until
 // the first look.
-func (s *supplies) use(u desiredUnit, saved registry.AssignedUnit, runner unit.Runner) (images unit.Images) {
+func (s *supplies) use(u desiredUnit, saved recordstore.AssignedUnit, runner unit.Runner) (images unit.Images) {
 	if saved.Unit.Hash == u.stored {
 		images = saved.Images
 	}

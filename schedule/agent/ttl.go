@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // machineTTL is the TTL of the machine, with the timers that derive from it. A change has these steps:
@@ -41,7 +41,7 @@ func (a *Agent) SetTTL(d time.Duration) {
 }
 
 // update publishes the description of the machine, with its TTL.
-func (a *Agent) update(ctx context.Context, reg *registry.Registration, m record.Machine) error {
+func (a *Agent) update(ctx context.Context, reg *recordstore.Registration, m record.Machine) error {
 	if err := reg.Update(ctx, m); err != nil {
 		return err
 	}

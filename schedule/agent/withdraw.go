@@ -11,8 +11,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -35,7 +35,7 @@ type servedCopies struct {
 	connections func(context.Context, uint16) (int, error)         // may be nil
 	private     func(context.Context, netip.AddrPort) (int, error) // likewise
 	awaitLast   func(context.Context, string, []unit.Route) error  // likewise
-	earlier     registry.Assignment                                // of the last agent; nil after the first update
+	earlier     recordstore.Assignment                             // of the last agent; nil after the first update
 	health      *healthChecks
 	chores      *chores
 	alarm       *alarm

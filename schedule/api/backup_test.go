@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 func TestBackupNowNamesAnOldServer(t *testing.T) {
@@ -29,7 +29,7 @@ func TestBackupNowNamesAnOldServer(t *testing.T) {
 
 // The first round can take hours, and its snapshots lack the writes of that time.
 func TestBackupNowDoesNotJoinTheFirstRound(t *testing.T) {
-	reg := registry.New(openStore(t), registry.Config{})
+	reg := recordstore.New(openStore(t), recordstore.Config{})
 	enable := func(r *record.Repository) { *r = record.Repository{Address: "there", Round: 1} }
 	if err := reg.UpdateRepository(t.Context(), enable); err != nil {
 		t.Fatal(err)

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // BenchmarkListUnits lists 10,000 units on 100 pages.
 func BenchmarkListUnits(b *testing.B) {
-	reg := registry.New(openStore(b), registry.Config{})
+	reg := recordstore.New(openStore(b), recordstore.Config{})
 	for i := range 10_000 {
 		f, err := unit.NewFile([]unit.Option{{Section: "Service", Name: "ExecStart", Value: fmt.Sprintf("/bin/sleep %d", i)}})
 		if err != nil {

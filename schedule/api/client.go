@@ -24,7 +24,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -272,7 +271,7 @@ func (c *Client) PlanRebalance(ctx context.Context, req schedule.Rebalance) ([]S
 }
 
 func (c *Client) rebalance(ctx context.Context, req schedule.Rebalance, query url.Values) ([]Step, error) {
-	body := rebalanceRequest{Goal: registry.FormatGoal(req.Goal), Budget: req.Budget, MinGain: req.MinGain}
+	body := rebalanceRequest{Goal: record.FormatGoal(req.Goal), Budget: req.Budget, MinGain: req.MinGain}
 	var status rebalanceStatus
 	err := c.do(ctx, http.MethodPost, "rebalance", query, body, &status)
 	return status.Steps, err

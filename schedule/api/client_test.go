@@ -17,8 +17,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -34,7 +34,7 @@ func socketPath(t *testing.T) string {
 }
 
 // connect starts a server on a Unix socket and returns a client for it.
-func connect(t *testing.T, reg *registry.Registry, cfg api.ServerConfig) *api.Client {
+func connect(t *testing.T, reg *recordstore.Registry, cfg api.ServerConfig) *api.Client {
 	t.Helper()
 	path := socketPath(t)
 	l, err := net.Listen("unix", path)
@@ -64,12 +64,12 @@ func hello(name string) api.Unit {
 }
 
 func TestClientTakesAUnitThroughItsLife(t *testing.T) {
-	reg := registry.New(openStore(t), registry.Config{})
+	reg := recordstore.New(openStore(t), recordstore.Config{})
 	c := connect(t, reg, api.ServerConfig{})
 	ctx := t.Context()
 	const name = "a@1.service"
 
-	if _, err := c.Unit(ctx, name); !errors.Is(err, registry.ErrUnitNotFound) {
+	if _, err := c.Unit(ctx, name); !errors.Is(err, recordstore.ErrUnitNotFound) {
 		t.Fatalf("unknown unit: got %v, want ErrUnitNotFound", err)
 	}
 	steps := []error{
@@ -99,13 +99,13 @@ func TestClientTakesAUnitThroughItsLife(t *testing.T) {
 	if err := c.DestroyUnit(ctx, name); err != nil {
 		t.Error(err)
 	}
-	if err := c.DestroyUnit(ctx, name); !errors.Is(err, registry.ErrUnitNotFound) {
+	if err := c.DestroyUnit(ctx, name); !errors.Is(err, recordstore.ErrUnitNotFound) {
 		t.Errorf("second destroy: got %v, want ErrUnitNotFound", err)
 	}
 }
 
 func TestClientCollectsAllPages(t *testing.T) {
-	c := connect(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{TokenLimit: 2})
+	c := connect(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{TokenLimit: 2})
 	for n := range 5 {
 		units, err := c.Units(t.Context())
 		if err != nil || len(units) != n {
@@ -118,7 +118,7 @@ func TestClientCollectsAllPages(t *testing.T) {
 }
 
 func TestClientFollowsAJournal(t *testing.T) {
-	c := connect(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Journal: threeLines{}})
+	c := connect(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Journal: threeLines{}})
 	for _, name := range []string{"a.service", "torn.service"} {
 		if err := c.PutUnit(t.Context(), hello(name)); err != nil {
 			t.Fatal(err)
@@ -168,7 +168,7 @@ func TestServerFailuresReadAsFleetsClientGivesThem(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv := &http.Server{Handler: newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: make(chan struct{})})}
+		srv := &http.Server{Handler: newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Ready: make(chan struct{})})}
 		go srv.Serve(l)
 		defer srv.Close()
 		c, err := api.NewClient(api.ClientConfig{Endpoint: "http://" + l.Addr().String(), Dial: network.Dial})
@@ -184,7 +184,7 @@ func TestServerFailuresReadAsFleetsClientGivesThem(t *testing.T) {
 }
 
 func TestClientOperatesACluster(t *testing.T) {
-	reg := registry.New(openStore(t), registry.Config{})
+	reg := recordstore.New(openStore(t), recordstore.Config{})
 	c := connect(t, reg, api.ServerConfig{})
 	ctx := t.Context()
 	if _, err := reg.Join(ctx, record.Machine{ID: "m1", Capacity: &schedule.Resources{CPU: 2000}}, "1", time.Hour); err != nil {
@@ -250,7 +250,7 @@ func (brokenStore) Get(context.Context, string, kv.GetOptions) (kv.Event, error)
 
 func TestInternalErrorsAreSentOnlyIfExposed(t *testing.T) {
 	for _, expose := range []bool{false, true} {
-		c := connect(t, registry.New(brokenStore{}, registry.Config{}), api.ServerConfig{ExposeErrors: expose})
+		c := connect(t, recordstore.New(brokenStore{}, recordstore.Config{}), api.ServerConfig{ExposeErrors: expose})
 		_, err := c.Units(t.Context())
 		if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != http.StatusInternalServerError || (e.Message != "") != expose {
 			t.Errorf("exposed: %v: got error %v, want status 500 with a message only if exposed", expose, err)

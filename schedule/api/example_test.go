@@ -8,7 +8,6 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -32,7 +31,7 @@ func Example() {
 	ctx := context.Background()
 	err = client.PutUnit(ctx, api.Unit{
 		Name:         "hello.service",
-		DesiredState: record.Launched,
+		DesiredState: registry.Launched,
 		Options:      []api.Option{{Section: "Service", Name: "ExecStart", Value: "/usr/bin/hello"}},
 	})
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 // This file has the stream of GET /status?follow=true. Each line is a whole Status. An empty line says that
@@ -187,7 +187,7 @@ func (s *Server) watchStatus(ctx context.Context, publish func([]byte)) error {
 	if err != nil {
 		return err
 	}
-	cache, err := s.reg.Follow(ctx, registry.Scope{States: true})
+	cache, err := s.reg.Follow(ctx, recordstore.Scope{States: true})
 	if err != nil {
 		return err
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -27,7 +27,7 @@ import (
 type rig struct {
 	*testing.T
 	kv.Store
-	writer *registry.Registry // as in another process
+	writer *recordstore.Registry // as in another process
 	client *api.Client
 
 	noQuorum, watchesHang, linkHangs atomic.Bool
@@ -41,8 +41,8 @@ func withRig(t *testing.T, test func(r *rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		defer store.Close()
-		r := &rig{T: t, Store: store, writer: registry.New(store, registry.Config{}), conns: make(chan net.Conn)}
-		s := newServer(t, registry.New(r, registry.Config{}), api.ServerConfig{})
+		r := &rig{T: t, Store: store, writer: recordstore.New(store, recordstore.Config{}), conns: make(chan net.Conn)}
+		s := newServer(t, recordstore.New(r, recordstore.Config{}), api.ServerConfig{})
 		web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			r.requests.Add(1)
 			if route := r.route.Load(); route != nil {
@@ -170,7 +170,7 @@ func (r *rig) expect(next func() string, want string, within time.Duration) {
 }
 
 func TestTheStatusCanBeFollowedOverASocketAndInProcess(t *testing.T) {
-	reg := registry.New(openStore(t), registry.Config{})
+	reg := recordstore.New(openStore(t), recordstore.Config{})
 	local, err := newServer(t, reg, api.ServerConfig{}).Client(api.ClientConfig{})
 	if err != nil {
 		t.Fatal(err)
@@ -302,7 +302,7 @@ func TestAFollowerLearnsOfAnOutageAndGoesOn(t *testing.T) {
 }
 
 func TestARefusalEndsTheStream(t *testing.T) {
-	c, err := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Token: "secret"}).Client(api.ClientConfig{})
+	c, err := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Token: "secret"}).Client(api.ClientConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -406,11 +406,11 @@ func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 			err, r.client.SetMachineState(ctx, "a", schedule.Cordoned), r.client.SetMachineState(ctx, "a", schedule.Open),
 			r.client.SetMachineState(ctx, "..", schedule.Open), &api.Error{Code: 404, Message: "machine does not exist"},
 		} {
-			if !errors.Is(err, record.ErrMachineNotFound) || errors.Is(err, registry.ErrUnitNotFound) {
+			if !errors.Is(err, record.ErrMachineNotFound) || errors.Is(err, recordstore.ErrUnitNotFound) {
 				t.Errorf("error %d: got %v, want only ErrMachineNotFound", i, err)
 			}
 		}
-		if _, err := r.client.Unit(ctx, "a.service"); !errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, record.ErrMachineNotFound) {
+		if _, err := r.client.Unit(ctx, "a.service"); !errors.Is(err, recordstore.ErrUnitNotFound) || errors.Is(err, record.ErrMachineNotFound) {
 			t.Errorf("got %v, want only ErrUnitNotFound", err)
 		}
 	})

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // ErrMoveFailed means that a unit did not work after a move. It is back on its machine, if possible.
@@ -85,7 +85,7 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 	var list moveList
 	err = c.do(ctx, http.MethodPost, "moves", nil, request, &list)
 	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotImplemented || isUnknownRoute(err) {
-		return last, registry.ErrNoMoves
+		return last, recordstore.ErrNoMoves
 	}
 	if err != nil {
 		return last, err

@@ -7,7 +7,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // This file has the requests of operators: cordon and drain machines, rebalance, and rollouts.
@@ -47,7 +46,7 @@ func (s *Server) postRebalance(w http.ResponseWriter, r *http.Request, _ string)
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
-	goal, err := registry.ParseGoal(body.Goal)
+	goal, err := record.ParseGoal(body.Goal)
 	if err != nil {
 		return err
 	}

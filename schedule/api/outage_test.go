@@ -13,7 +13,7 @@ import (
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 const requestsToTheStore = `GET units
@@ -70,7 +70,7 @@ func TestAllRoutesAnswer503WithoutTheStore(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer store.Close()
-			reg := registry.New(store, registry.Config{Timeout: 30 * time.Millisecond, SecretKey: strings.Repeat("k", 32)})
+			reg := recordstore.New(store, recordstore.Config{Timeout: 30 * time.Millisecond, SecretKey: strings.Repeat("k", 32)})
 			s := newServer(t, reg, api.ServerConfig{Journal: new(api.Client)})
 			for line := range strings.SplitSeq(requestsToTheStore, "\n") {
 				words := append(strings.Fields(line), "")
@@ -89,7 +89,7 @@ func TestAllRoutesAnswer503WithoutTheStore(t *testing.T) {
 func TestTheReasonOfAnOutageIsSentOnlyIfExposed(t *testing.T) {
 	for _, expose := range []bool{false, true} {
 		store := memory.New()
-		c := connect(t, registry.New(store, registry.Config{}), api.ServerConfig{ExposeErrors: expose})
+		c := connect(t, recordstore.New(store, recordstore.Config{}), api.ServerConfig{ExposeErrors: expose})
 		store.Close()
 		_, err := c.Units(t.Context())
 		reason, ok := strings.CutPrefix(fmt.Sprint(err), "googleapi: Error 503: fleet server unable to communicate with etcd")

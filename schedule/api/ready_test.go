@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 func TestARequestRightAfterTheStartWaitsForTheRegistration(t *testing.T) {
@@ -16,7 +16,7 @@ func TestARequestRightAfterTheStartWaitsForTheRegistration(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ready, response := make(chan struct{}), httptest.NewRecorder()
 			defer time.AfterFunc(after, func() { close(ready) }).Stop()
-			s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: ready})
+			s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Ready: ready})
 			if s.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/fleet/v1/machines", nil)); response.Code != want {
 				t.Errorf("registered after %v: got status %d, want %d", after, response.Code, want)
 			}

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -47,7 +47,7 @@ func (s *Server) unit(r *http.Request, name string) (record.Unit, error) {
 // 1.0 does when it reads or destroys a unit.
 func notFoundIfInvalid(err error) error {
 	if _, ok := errors.AsType[*record.InvalidError](err); ok {
-		return registry.ErrUnitNotFound
+		return recordstore.ErrUnitNotFound
 	}
 	return err
 }
@@ -76,9 +76,9 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 		newState = record.Inactive
 	}
 	switch {
-	case errors.Is(err, registry.ErrUnitNotFound) && len(body.Options) == 0:
+	case errors.Is(err, recordstore.ErrUnitNotFound) && len(body.Options) == 0:
 		return failure(http.StatusConflict, "unit does not exist and options field empty")
-	case errors.Is(err, registry.ErrUnitNotFound):
+	case errors.Is(err, recordstore.ErrUnitNotFound):
 		err = s.reg.CreateUnit(r.Context(), name, file, newState)
 		if err == nil && body.Application != "" {
 			err = s.reg.SetApplication(r.Context(), name, body.Application)
@@ -248,5 +248,5 @@ func (op metadataOp) target() (machine, key string, err error) {
 	if len(parts) != 4 || parts[0] != "" || parts[2] != "metadata" {
 		return "", "", errors.New("machine metadata path invalid")
 	}
-	return parts[1], parts[3], registry.CheckMetadata(parts[1], parts[3])
+	return parts[1], parts[3], recordstore.CheckMetadata(parts[1], parts[3])
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -97,10 +98,12 @@ type ServerConfig struct {
 	Logger *slog.Logger
 }
 
+func (c *ServerConfig) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
+
 // Server serves the API. It is safe for concurrent use.
 type Server struct {
 	cfg ServerConfig
-	reg *registry.Registry
+	reg *recordstore.Registry
 	log *slog.Logger
 
 	created  time.Time
@@ -126,7 +129,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, reg: cfg.Registry, log: cfg.Logger, created: time.Now()}
+	s := &Server{cfg: cfg, reg: cfg.records(), log: cfg.Logger, created: time.Now()}
 	s.routes, s.status.source = s.newRoutes(), s.watchStatus
 	return s, nil
 }
@@ -371,15 +374,15 @@ func (s *Server) errorOf(err error) *Error {
 	switch invalid, isInvalid := errors.AsType[*record.InvalidError](err); {
 	case isInvalid:
 		return failure(http.StatusBadRequest, invalid.Error())
-	case errors.Is(err, registry.ErrUnitNotFound):
-		return failure(http.StatusNotFound, registry.ErrUnitNotFound.Error())
+	case errors.Is(err, recordstore.ErrUnitNotFound):
+		return failure(http.StatusNotFound, recordstore.ErrUnitNotFound.Error())
 	case errors.Is(err, record.ErrMachineNotFound):
 		return &Error{Code: http.StatusNotFound, Message: record.ErrMachineNotFound.Error(), Reason: ReasonMachineNotFound}
-	case errors.Is(err, registry.ErrUnitExists):
-		return failure(http.StatusConflict, registry.ErrUnitExists.Error())
-	case errors.Is(err, registry.ErrRebalancePending), errors.Is(err, registry.ErrMoveChanged), errors.Is(err, backupround.ErrOff):
+	case errors.Is(err, recordstore.ErrUnitExists):
+		return failure(http.StatusConflict, recordstore.ErrUnitExists.Error())
+	case errors.Is(err, recordstore.ErrRebalancePending), errors.Is(err, recordstore.ErrMoveChanged), errors.Is(err, backupround.ErrOff):
 		return failure(http.StatusConflict, err.Error())
-	case errors.Is(err, registry.ErrNoMoves):
+	case errors.Is(err, recordstore.ErrNoMoves):
 		return failure(http.StatusNotImplemented, err.Error())
 	}
 	s.log.Error("API request failed", "err", err)

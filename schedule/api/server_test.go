@@ -21,6 +21,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -31,7 +32,7 @@ import (
 // engine or an agent does.
 func TestTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/server", func(t *testing.T, path string) {
-		reg := registry.New(openStore(t), registry.Config{})
+		reg := recordstore.New(openStore(t), recordstore.Config{})
 		server := newServer(t, reg, api.ServerConfig{Version: "test", Journal: threeLines{}})
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			var err error
@@ -72,9 +73,9 @@ func openStore(t testing.TB) *memory.Store {
 	return store
 }
 
-func newServer(t testing.TB, reg *registry.Registry, cfg api.ServerConfig) *api.Server {
+func newServer(t testing.TB, reg *recordstore.Registry, cfg api.ServerConfig) *api.Server {
 	t.Helper()
-	cfg.Registry = reg
+	cfg.Registry = (*registry.Registry)(reg)
 	s, err := api.NewServer(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +125,7 @@ func (threeLines) Journal(ctx context.Context, machine, name string, opts unit.J
 }
 
 func TestMetricsAreServedIfGivenReadyOrNot(t *testing.T) {
-	reg := registry.New(openStore(t), registry.Config{})
+	reg := recordstore.New(openStore(t), recordstore.Config{})
 	metrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "answer 42") })
 	for _, c := range []struct {
 		cfg        api.ServerConfig
@@ -144,7 +145,7 @@ func TestMetricsAreServedIfGivenReadyOrNot(t *testing.T) {
 }
 
 func TestRequestsOverTCPNeedTheToken(t *testing.T) {
-	s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Token: "secret"})
+	s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Token: "secret"})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for _, network := range []string{"tcp", "unix"} {
@@ -171,7 +172,7 @@ func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 func TestServerIsUnavailableUntilReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ready := make(chan struct{})
-		s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: ready})
+		s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Ready: ready})
 		want := "503 application/json\n" + `{"error":{"code":503,"message":"fleet server unable to communicate with etcd"}}` + "\n"
 		if got := exchange(t, s, "GET /fleet/v1/units"); got != want {
 			t.Errorf("before: got %s, want %s", got, want)
@@ -184,7 +185,7 @@ func TestServerIsUnavailableUntilReady(t *testing.T) {
 }
 
 func TestOverlongBodyIsRefused(t *testing.T) {
-	s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{})
+	s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{})
 	body := `{"name":"` + strings.Repeat("x", 5<<20) + `"}`
 	got := exchange(t, s, "PUT /fleet/v1/units/a.service\nContent-Type: application/json\n\n"+body)
 	if !strings.HasPrefix(got, "413 ") {
@@ -194,7 +195,7 @@ func TestOverlongBodyIsRefused(t *testing.T) {
 
 func TestPagesOfAListFitTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := registry.New(openStore(t), registry.Config{})
+		reg := recordstore.New(openStore(t), recordstore.Config{})
 		s := newServer(t, reg, api.ServerConfig{TokenLimit: 2})
 		f, err := unit.NewFile([]unit.Option{{Section: "Service", Name: "ExecStart", Value: "/bin/true"}})
 		if err != nil {
@@ -231,7 +232,7 @@ func TestPagesOfAListFitTogether(t *testing.T) {
 }
 
 func TestEveryAnswerNamesTheServer(t *testing.T) {
-	s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Version: "1.2"})
+	s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Version: "1.2"})
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, httptest.NewRequest("GET", "/nowhere", nil))
 	if got, want := w.Header().Get("Server"), "fleetd/1.2"; got != want {
@@ -252,7 +253,7 @@ func FuzzServerAnswersAnyRequest(f *testing.F) {
 		if err != nil {
 			t.Skip()
 		}
-		s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{})
+		s := newServer(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{})
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, r)
 		if w.Code == http.StatusInternalServerError {
@@ -274,7 +275,7 @@ func TestNewOptionsWithoutADesiredStateKeepTheState(t *testing.T) {
 		{"curl/8", record.Launched, record.Launched},
 		{"google-api-go-client/0.5", record.Launched, record.Inactive}, // fleetctl 1.0 waits for this
 	} {
-		reg := registry.New(openStore(t), registry.Config{})
+		reg := recordstore.New(openStore(t), recordstore.Config{})
 		old, _ := hello("a.service").File()
 		if err := reg.CreateUnit(t.Context(), "a.service", old, c.before); err != nil {
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/logorder"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -235,7 +235,7 @@ func (f *follower) follow(ctx context.Context, t *tail) {
 		switch {
 		case wasPresent && !isPresent:
 			retry = time.After(0)
-		case errors.Is(err, registry.ErrUnitNotFound) && !isPresent: // it was destroyed
+		case errors.Is(err, recordstore.ErrUnitNotFound) && !isPresent: // it was destroyed
 		case errors.Is(err, unit.ErrNotLoaded): // some runners have a journal only while the unit is loaded
 			if isPresent {
 				retry = time.After(minTailPause)

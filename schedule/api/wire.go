@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -376,7 +376,7 @@ func (e *Error) Is(target error) bool {
 	if e.Reason == ReasonMachineNotFound || e.Message == record.ErrMachineNotFound.Error() { // an old server sends no reason
 		return target == record.ErrMachineNotFound
 	}
-	return target == registry.ErrUnitNotFound && e.Code == http.StatusNotFound
+	return target == recordstore.ErrUnitNotFound && e.Code == http.StatusNotFound
 }
 
 // errorBody is the body of an error response.

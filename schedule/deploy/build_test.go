@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
 	"github.com/strakeproject/strake/schedule/internal/builds"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -52,7 +53,7 @@ func inWorkshop(t *testing.T, test func(w *workshop)) {
 
 func (w *workshop) serve(builder api.Builder) {
 	var err error
-	w.server, err = api.NewServer(api.ServerConfig{Registry: w.reg, Images: w.world, Builder: builder})
+	w.server, err = api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w.world, Builder: builder})
 	w.ok(err)
 	w.client, err = w.server.Client(api.ClientConfig{})
 	w.ok(err)
@@ -449,7 +450,7 @@ func TestABuildThatCannotWorkIsRefusedEarly(t *testing.T) {
 func TestOnlyAnAdminBuilds(t *testing.T) {
 	store := memory.New()
 	defer store.Close()
-	w := &workshop{world: &world{T: t, reg: registry.New(store, registry.Config{})}}
+	w := &workshop{world: &world{T: t, reg: recordstore.New(store, recordstore.Config{})}}
 	w.serve(w)
 	for _, role := range []api.Role{api.RoleRead, api.RoleOperate} {
 		request := httptest.NewRequest(http.MethodPost, "/fleet/v1/builds", strings.NewReader(`{"image": "a", "arch": "amd64"}`+"\n"))

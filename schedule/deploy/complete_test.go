@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -212,7 +213,7 @@ func TestAnOldClusterRefusesARolloutThatWouldLoseAVolume(t *testing.T) {
 	simulate(t, func(w *world) {
 		const next = "\n  db: {image: db:2, restart: always}"
 		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
-		server, err := api.NewServer(api.ServerConfig{Registry: registry.New(w.store, registry.Config{Level: oldCluster{}}), Findings: oldCluster{}})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: oldCluster{}})), Findings: oldCluster{}})
 		w.ok(err)
 		ctx := w.Context()
 		listener := pipes{ctx, make(chan net.Conn)}

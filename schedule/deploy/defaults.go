@@ -9,8 +9,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -138,7 +138,7 @@ func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []War
 	switch old, err := c.Unit(ctx, u.Name); {
 	case err == nil:
 		stored, _ = old.Stored() // an invalid file has no defaults
-	case !errors.Is(err, registry.ErrUnitNotFound):
+	case !errors.Is(err, recordstore.ErrUnitNotFound):
 		return nil, nil, err
 	}
 	f, notes, err := withDefaults(u, stored, surroundings{guardsData: status.GuardsData})

@@ -10,8 +10,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -41,7 +41,7 @@ func (w *world) limited() context.Context {
 func (w *world) startsOf(n string) int { w.mu.Lock(); defer w.mu.Unlock(); return w.starts[n] }
 
 func (w *world) awaitPhase(p record.MovePhase) record.Move {
-	cache, err := w.reg.Follow(w.Context(), registry.Scope{})
+	cache, err := w.reg.Follow(w.Context(), recordstore.Scope{})
 	w.ok(err)
 	defer cache.Close()
 	for timeout := time.After(2 * time.Minute); ; {

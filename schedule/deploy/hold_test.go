@@ -10,9 +10,9 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -34,7 +34,7 @@ type visitor struct {
 // visit follows the site until the test ends. Agents then wait for the hold, and not for WithdrawTime.
 func (w *world) visit(v *visitor) {
 	ctx, cancel := context.WithCancel(w.Context())
-	cache, err := w.reg.Follow(ctx, registry.Scope{States: true})
+	cache, err := w.reg.Follow(ctx, recordstore.Scope{States: true})
 	w.ok(err)
 	var visiting sync.WaitGroup
 	w.Cleanup(func() { cancel(); visiting.Wait(); cache.Close() })

@@ -11,8 +11,8 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // launchMany starts instances of a template as fleetctl does.
@@ -75,7 +75,7 @@ func TestAnIdleClusterWritesNothing(t *testing.T) {
 		w.wantQuiet("after a restart of a daemon", names)
 
 		for _, key := range []string{"states", "lease", "job/" + names[0] + "/job-state"} {
-			_, err := w.store.Delete(w.Context(), registry.DefaultPrefix+key, kv.DeleteOptions{Recursive: true})
+			_, err := w.store.Delete(w.Context(), recordstore.DefaultPrefix+key, kv.DeleteOptions{Recursive: true})
 			w.ok(err)
 		}
 		w.wantQuiet("after a user has deleted keys", names)

@@ -14,8 +14,8 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -162,7 +162,7 @@ func (w *world) imagesOf(prefix string) string {
 }
 
 func (w *world) count(dir string) int {
-	ev, err := w.store.Get(w.Context(), registry.DefaultPrefix+dir, kv.GetOptions{})
+	ev, err := w.store.Get(w.Context(), recordstore.DefaultPrefix+dir, kv.GetOptions{})
 	if !errors.Is(err, kv.ErrKeyNotFound) {
 		w.ok(err)
 	}

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -71,7 +71,7 @@ func UploadAll(ctx context.Context, c *api.Client, paths []string, o UploadOptio
 func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired record.State) ([]api.Unit, error) {
 	before, err := forAll(names, true, func(name string) (api.Unit, error) {
 		switch u, err := c.Unit(ctx, name); {
-		case errors.Is(err, registry.ErrUnitNotFound):
+		case errors.Is(err, recordstore.ErrUnitNotFound):
 			return u, fmt.Errorf("unable to find unit %s", name)
 		case err != nil:
 			return u, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)

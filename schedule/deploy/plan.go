@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -486,7 +486,7 @@ func destroy(ctx context.Context, c *api.Client, changes []Change, o WaitOptions
 	var names []string
 	for ; len(changes) > 0 && changes[0].Verb == Destroy; changes = changes[1:] {
 		o.report(Event{Change: &changes[0]})
-		if err := c.DestroyUnit(ctx, changes[0].Unit); err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		if err := c.DestroyUnit(ctx, changes[0].Unit); err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return nil, fmt.Errorf("%s: %w", changes[0], err)
 		}
 		names = append(names, changes[0].Unit)

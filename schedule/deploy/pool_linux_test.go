@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -92,7 +93,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 			}
 			cfg.Machine.Endpoint, cfg.Machine.Facts[record.PoolFact], cfg.Machine.Facts[record.ResticFact] = "https://"+id, "yes", "yes"
 			k := copies.New(copies.Config{
-				Registry: cfg.Registry, Machine: cfg.Machine, Runner: cfg.Runner, Disk: p.disks[id], Transport: p.disks[id], Logger: cfg.Logger,
+				Registry: (*recordstore.Registry)(cfg.Registry), Machine: cfg.Machine, Runner: cfg.Runner, Disk: p.disks[id], Transport: p.disks[id], Logger: cfg.Logger,
 				Answers: func(_ context.Context, endpoint string) bool { return p.reaches(id, endpoint[len("https://"):]) },
 				Open:    func(restic.Repository) copies.Repository { return p.disks[id] },
 			})

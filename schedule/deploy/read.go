@@ -23,8 +23,8 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -131,7 +131,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 	warnings = append(warnings, notes...)
 	if unit.Name(name).IsQuadlet() {
 		old, err := c.Unit(ctx, name)
-		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return Unit{}, nil, err
 		}
 		state, units := cluster{units: map[string]record.Unit{}}, []Unit{u}

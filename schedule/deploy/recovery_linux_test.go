@@ -13,8 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // wantRisks checks a dry run against this server, and against one that names no risks.
@@ -169,7 +169,7 @@ func TestRestoreAllBringsBackEachGroupOnceWhateverItsUnitsLack(t *testing.T) {
 		"no such image":              (*pools).loseImages,
 		"/etc/db.env does not exist": func(p *pools) { p.locked(func() { p.paths["/etc/db.env"] = "m1" }) },
 		"secret.* password": func(p *pools) { // no command removes a secret that is in use
-			_, err := p.store.Delete(p.Context(), registry.DefaultPrefix+"secrets/password", kv.DeleteOptions{})
+			_, err := p.store.Delete(p.Context(), recordstore.DefaultPrefix+"secrets/password", kv.DeleteOptions{})
 			p.ok(err)
 		},
 	} {

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -42,8 +43,8 @@ func withFleet(t *testing.T, test func(w *world, runner *unitmemory.Runner)) {
 		store := memory.New()
 		defer store.Close()
 		runner := unitmemory.New()
-		w := &world{T: t, reg: registry.New(store, registry.Config{SecretKey: secretKey})}
-		f, err := fleet.Open(t.Context(), fleet.Config{Registry: w.reg, Runner: runner, Machine: record.Machine{ID: "m1"}})
+		w := &world{T: t, reg: recordstore.New(store, recordstore.Config{SecretKey: secretKey})}
+		f, err := fleet.Open(t.Context(), fleet.Config{Registry: (*registry.Registry)(w.reg), Runner: runner, Machine: record.Machine{ID: "m1"}})
 		w.ok(err)
 		defer f.Close()
 		listener := pipes{t.Context(), make(chan net.Conn)}

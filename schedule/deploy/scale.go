@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -284,7 +284,7 @@ func (p *Plan) record(ctx context.Context, c *api.Client, choose func(stored, de
 func putLate(ctx context.Context, c *api.Client, u Unit) error {
 	if unit.Name(u.Name).IsTemplate() {
 		_, n, err := readTemplate(ctx, c, u.Name)
-		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return err
 		}
 		u.File = withScale(u.File, n)

@@ -17,8 +17,8 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -99,7 +99,7 @@ func (w *world) enableServices(busy *time.Time) {
 // ends it, and fails if a request would have been lost.
 func (w *world) sendRequests() (stop func()) {
 	ctx, cancel := context.WithCancel(w.Context())
-	cache, err := w.reg.Follow(ctx, registry.Scope{States: true})
+	cache, err := w.reg.Follow(ctx, recordstore.Scope{States: true})
 	w.ok(err)
 	var lost []string
 	var sending sync.WaitGroup

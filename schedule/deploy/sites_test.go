@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // modelSites is the network of the engines, and counts the visits of shop.example. Its units have these keys in [X-Model]:
@@ -242,7 +243,7 @@ func (f *siteFinding) Findings(context.Context) ([]api.Finding, error) {
 func (w *world) serveFindings(source api.FindingSource) (stop func()) {
 	w.enableServices(nil)
 	w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
-	server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w, Findings: source})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w, Findings: source})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go server.Serve(w.Context(), listener)

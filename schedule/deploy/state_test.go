@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -28,8 +29,8 @@ func (w *world) guardData() *clusterLevel {
 	l := &clusterLevel{}
 	l.Store(level.SafeDefaults)
 	w.guarded = l
-	w.reg = registry.New(w.store, registry.Config{SecretKey: secretKey, GuardData: true, Level: l})
-	server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w, Findings: unreachable{w.reg}})
+	w.reg = recordstore.New(w.store, recordstore.Config{SecretKey: secretKey, GuardData: true, Level: l})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w, Findings: unreachable{w.reg}})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go server.Serve(w.Context(), listener)
@@ -44,7 +45,7 @@ func (w *world) guardData() *clusterLevel {
 }
 
 // unreachable has the finding of strake for each machine that is down.
-type unreachable struct{ reg *registry.Registry }
+type unreachable struct{ reg *recordstore.Registry }
 
 func (u unreachable) Findings(ctx context.Context) (all []api.Finding, _ error) {
 	names, err := u.reg.Names(ctx)
@@ -189,10 +190,10 @@ func TestTheSavedAssignmentBindsAServiceToItsState(t *testing.T) {
 		w.guardData()
 		w.deploy(ledger(keepsState, ""))
 		time.Sleep(time.Minute)
-		saved := registry.Assignment{}
+		saved := recordstore.Assignment{}
 		u, err := w.reg.Unit(w.Context(), "ledger.service")
 		w.ok(err)
-		saved[u.Name] = registry.AssignedUnit{Unit: u}
+		saved[u.Name] = recordstore.AssignedUnit{Unit: u}
 		saved.Bind(record.Machine{ID: "m1"})
 		data, err := w.reg.EncodeAssignment(saved, nil)
 		w.ok(err)

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 var (
@@ -30,7 +30,7 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...rec
 		reading, cancel := context.WithTimeout(ctx, maxOutage)
 		defer cancel()
 		u, readErr = c.Unit(reading, name)
-		return errors.Is(readErr, registry.ErrUnitNotFound) || readErr == nil && (u.IsGlobal() || slices.Contains(states, u.ActualState))
+		return errors.Is(readErr, recordstore.ErrUnitNotFound) || readErr == nil && (u.IsGlobal() || slices.Contains(states, u.ActualState))
 	}
 	if hasArrived() && u.ActualState != record.Launched { // only the status tells whether "launched" still holds
 		return u, readErr

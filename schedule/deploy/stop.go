@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 var (
@@ -170,7 +170,7 @@ func runningOn(s api.Status, name string) string {
 // Restart is like [api.Client.Restart], but also works in a cluster with old machines. There it stops all units,
 // and then launches them together. Call [Wait] to learn whether they work.
 func Restart(ctx context.Context, c *api.Client, names []string, report func(step string)) error {
-	if err := c.Restart(ctx, names, report); !errors.Is(err, registry.ErrNoMoves) {
+	if err := c.Restart(ctx, names, report); !errors.Is(err, recordstore.ErrNoMoves) {
 		return err
 	}
 	stopping, err := Stop(ctx, c, names)

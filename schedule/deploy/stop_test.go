@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -54,7 +55,7 @@ func TestEachWaitFailsIfNothingStopsTheUnit(t *testing.T) {
 func TestStopChangesNothingIfItRefusesAUnit(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(slowToStop + "-- b@.service --\n[Service]\nExecStart=/bin/b\n")
-		for name, want := range map[string]error{"b@.service": deploy.ErrInactive, "c.service": registry.ErrUnitNotFound} {
+		for name, want := range map[string]error{"b@.service": deploy.ErrInactive, "c.service": recordstore.ErrUnitNotFound} {
 			_, err := deploy.Stop(w.Context(), w.client, []string{"a.service", name})
 			if !errors.Is(err, want) {
 				w.Errorf("%s: got %v, want %v", name, err, want)
@@ -79,7 +80,7 @@ func TestRestartWorksOnAServerWithoutMoves(t *testing.T) {
 
 // clientWithMoves returns a client of a server whose route /moves is replaced.
 func (w *world) clientWithMoves(handle func(out http.ResponseWriter, r *http.Request, server http.Handler)) *api.Client {
-	server, err := api.NewServer(api.ServerConfig{Registry: w.reg})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg)})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go http.Serve(listener, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {

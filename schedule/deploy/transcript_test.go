@@ -15,8 +15,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -109,7 +109,7 @@ func (w *world) storeLegacy(dir fs.FS, placements []datadriven.CmdArg) {
 		w.ok(w.reg.CreateUnit(ctx, p.Key, f, record.Launched))
 		object, err := json.Marshal(map[string]any{"Name": p.Key, "UnitHash": f.Hash(), "Global": false})
 		w.ok(err)
-		_, err = w.store.Update(ctx, registry.DefaultPrefix+"job/"+p.Key+"/object", string(object), kv.UpdateOptions{})
+		_, err = w.store.Update(ctx, recordstore.DefaultPrefix+"job/"+p.Key+"/object", string(object), kv.UpdateOptions{})
 		w.ok(errors.Join(err, w.reg.Schedule(ctx, p.Key, p.Vals[0])))
 	}
 	time.Sleep(ttl)

@@ -13,9 +13,9 @@ import (
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -73,7 +73,7 @@ func upload(ctx context.Context, c *api.Client, path string, o UploadOptions, si
 	u.Dir, u.dirErr = quadletDir(filepath.Dir(ua.path))
 	existing, err := c.Unit(ctx, ua.name)
 	switch {
-	case errors.Is(err, registry.ErrUnitNotFound):
+	case errors.Is(err, recordstore.ErrUnitNotFound):
 		u.Outcome, err = Stored, u.create(ctx, ua)
 	case err != nil:
 		err = fmt.Errorf("error retrieving Unit(%s) from Registry: %w", ua.name, err)
@@ -121,7 +121,7 @@ func (u *uploader) create(ctx context.Context, ua unitArg) error {
 		switch existing, err := u.api.Unit(ctx, template); {
 		case err == nil:
 			return u.instantiate(ctx, ua, existing)
-		case !errors.Is(err, registry.ErrUnitNotFound):
+		case !errors.Is(err, recordstore.ErrUnitNotFound):
 			return fmt.Errorf("error retrieving Unit(%s) from Registry: %w", template, err)
 		}
 	}

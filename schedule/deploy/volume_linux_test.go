@@ -22,9 +22,9 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -82,7 +82,7 @@ func simulateDisks(t *testing.T, test func(d *disks)) {
 	simulate(t, func(w *world) {
 		d := &disks{world: w, dir: dir, rows: map[string]int{}, volumes: map[*unit.File][]unit.Volume{}}
 		w.configure = func(cfg *agent.Config) {
-			cfg.Machine.Endpoint, cfg.Copier = "https://"+cfg.Machine.ID, d.copier(cfg.Registry, cfg.Machine.ID)
+			cfg.Machine.Endpoint, cfg.Copier = "https://"+cfg.Machine.ID, d.copier((*recordstore.Registry)(cfg.Registry), cfg.Machine.ID)
 		}
 		w.enableHealing()
 		go func() {
@@ -99,7 +99,7 @@ func simulateDisks(t *testing.T, test func(d *disks)) {
 	})
 }
 
-func (d *disks) copier(reg *registry.Registry, id string) *transfer.Copier {
+func (d *disks) copier(reg *recordstore.Registry, id string) *transfer.Copier {
 	return transfer.New(reg, disk{dir: filepath.Join(d.dir, id), arrived: func(v unit.Volume) { d.swap(id, v.Name, dataCopy{}) }}, id, d)
 }
 
@@ -379,7 +379,7 @@ func TestAVolumeMovesWithTheVolumesInsideIt(t *testing.T) {
 func TestARestoredStoreStartsNoUnitOnTheCopyThatAMoveHasLeft(t *testing.T) {
 	for _, hasEpochs := range []bool{true, false} {
 		simulateDisks(t, func(d *disks) {
-			backup, err := d.store.Get(d.Context(), registry.DefaultPrefix+"/volumes", kv.GetOptions{Recursive: true})
+			backup, err := d.store.Get(d.Context(), recordstore.DefaultPrefix+"/volumes", kv.GetOptions{Recursive: true})
 			d.ok(err)
 			d.ok(d.move("m1", "m2"))
 			for _, id := range []string{"m1", "m2", "m3"} {

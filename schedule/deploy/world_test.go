@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -36,7 +37,7 @@ const ttl = 10 * time.Second
 type world struct {
 	*testing.T
 	store   kv.Store
-	reg     *registry.Registry
+	reg     *recordstore.Registry
 	client  *api.Client
 	daemons map[string]func() // stops the daemon of a machine
 	heals   bool              // for daemons that start
@@ -65,7 +66,7 @@ type world struct {
 
 	sites *modelSites // nil unless engines that start look at sites
 
-	guarded registry.Leveler // nil unless guardData has set it
+	guarded recordstore.Leveler // nil unless guardData has set it
 
 	inspection *inspection // nil unless the server can look at the machines
 	images
@@ -86,12 +87,12 @@ func simulate(t *testing.T, test func(w *world)) {
 		store := memory.New()
 		defer store.Close()
 		w := &world{
-			T: t, store: store, reg: registry.New(store, registry.Config{SecretKey: secretKey}), daemons: map[string]func(){},
+			T: t, store: store, reg: recordstore.New(store, recordstore.Config{SecretKey: secretKey}), daemons: map[string]func(){},
 			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
 			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{}, images: newImages(),
 			readOnly: map[string]bool{}, storage: storage{copies: map[place]dataCopy{}},
 		}
-		server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w})
 		w.ok(err)
 		listener := pipes{t.Context(), make(chan net.Conn)}
 		go server.Serve(t.Context(), listener)
@@ -171,9 +172,9 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	}
 	now := func() time.Time { return w.clocks.read(id) }
 	readClock := func(_ context.Context, other string) (time.Time, error) { return w.clocks.read(other), nil }
-	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey, Now: now, ReadClock: readClock, GuardData: w.guarded != nil, Level: w.guarded})
+	reg := recordstore.New(link{w.store, w, id}, recordstore.Config{SecretKey: secretKey, Now: now, ReadClock: readClock, GuardData: w.guarded != nil, Level: w.guarded})
 	machine := record.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
-	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
+	cfg := agent.Config{Registry: (*registry.Registry)(reg), Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
 	if w.configure != nil {
 		w.configure(&cfg)
 	}
@@ -181,7 +182,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	w.machines[id].agent = a
 	w.ok(err)
 	ctx, cancel := context.WithCancel(w.Context())
-	engineCfg := engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log}
+	engineCfg := engine.Config{Registry: (*registry.Registry)(reg), MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log}
 	if w.sites != nil {
 		engineCfg.Visits = w.sites
 		ctx = sockets.WithNetwork(ctx, w.sites)

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -18,7 +19,7 @@ import (
 
 func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 	store := memory.New()
-	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
+	c := &cluster{T: t, reg: recordstore.New(store, recordstore.Config{})}
 	active := []record.Unit{{Name: "web@1.service"}}
 	fallback := &dns.Fallback{
 		File: t.TempDir() + "/names", Machine: record.Machine{ID: "a", PublicIP: netip.MustParseAddr("10.0.0.1")},
@@ -38,7 +39,7 @@ func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 		ctx, cancel := context.WithCancel(limited)
 		ended := make(chan error, 1)
 		go func() {
-			ended <- dns.Serve(ctx, dns.Config{Registry: c.reg, Domain: "x", Fallback: fallback}, udp, tcp)
+			ended <- dns.Serve(ctx, dns.Config{Registry: (*registry.Registry)(c.reg), Domain: "x", Fallback: fallback}, udp, tcp)
 		}()
 		return func() { cancel(); c.ok(<-ended) }
 	}

@@ -6,8 +6,8 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,7 +31,7 @@ func containerOf(u record.Unit, machine string, s unit.State, isHealthy bool) []
 }
 
 // withContainers adds the running containers to the endpoints of the healthy units.
-func withContainers(cache *registry.Cache, all []endpoint) []endpoint {
+func withContainers(cache *recordstore.Cache, all []endpoint) []endpoint {
 	isHealthy := make(map[[2]string]bool, len(all))
 	for _, e := range all {
 		isHealthy[[2]string{string(e.Unit), e.Machine}] = true

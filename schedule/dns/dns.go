@@ -38,6 +38,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -65,6 +66,8 @@ type Config struct {
 	Resolver *Resolver
 }
 
+func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
+
 // Serve answers queries until ctx ends, and then returns nil. It closes both sockets. Without a Fallback
 // it fails if the first read of the registry fails; a retry is safe.
 func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener) error {
@@ -75,9 +78,9 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 	if _, ok := dns.IsDomainName(z.origin); !ok {
 		return fmt.Errorf("%q is not a domain name", cfg.Domain)
 	}
-	var cache *registry.Cache
+	var cache *recordstore.Cache
 	follow := func(ctx context.Context) (err error) {
-		cache, err = cfg.Registry.Follow(ctx, registry.Scope{States: true})
+		cache, err = cfg.records().Follow(ctx, recordstore.Scope{States: true})
 		return err
 	}
 	if cfg.Fallback != nil {
@@ -125,7 +128,7 @@ func (z *zone) setSource(source func() []endpoint, maxAge time.Duration) {
 }
 
 // follow keeps the zone and the file of the fallback up to date until ctx ends.
-func (z *zone) follow(ctx context.Context, cache *registry.Cache, fallback *Fallback) {
+func (z *zone) follow(ctx context.Context, cache *recordstore.Cache, fallback *Fallback) {
 	var save <-chan time.Time
 	for {
 		z.setSource(func() []endpoint { return healthy(cache) }, 0)
@@ -214,7 +217,7 @@ func (z *zone) build() {
 	}
 }
 
-func healthy(cache *registry.Cache) (all []endpoint) {
+func healthy(cache *recordstore.Cache) (all []endpoint) {
 	for _, e := range cache.Endpoints() {
 		next := endpointOf(e.Unit, e.Machine)
 		if hasTunnel(e.Machine) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -21,7 +22,7 @@ import (
 // cluster is a registry with a DNS server.
 type cluster struct {
 	*testing.T
-	reg     *registry.Registry
+	reg     *recordstore.Registry
 	address map[string]string // by network
 }
 
@@ -29,7 +30,7 @@ func newCluster(t *testing.T) *cluster { return newClusterFor(t, nil) }
 
 func newClusterFor(t *testing.T, resolver *dns.Resolver) *cluster {
 	store := memory.New()
-	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
+	c := &cluster{T: t, reg: recordstore.New(store, recordstore.Config{})}
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
 	c.ok(err)
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
@@ -37,7 +38,7 @@ func newClusterFor(t *testing.T, resolver *dns.Resolver) *cluster {
 	c.address = map[string]string{"udp": udp.LocalAddr().String(), "tcp": tcp.Addr().String()}
 	ended := make(chan error)
 	go func() {
-		ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x", Resolver: resolver}, udp, tcp)
+		ended <- dns.Serve(t.Context(), dns.Config{Registry: (*registry.Registry)(c.reg), Domain: "x", Resolver: resolver}, udp, tcp)
 	}()
 	t.Cleanup(func() { c.ok(<-ended); store.Close() })
 	return c
@@ -50,7 +51,7 @@ func (c *cluster) ok(err error) {
 	}
 }
 
-func (c *cluster) join(id, ip string) *registry.Registration {
+func (c *cluster) join(id, ip string) *recordstore.Registration {
 	r, err := c.reg.Join(c.Context(), record.Machine{ID: id, PublicIP: netip.MustParseAddr(ip)}, "1", time.Hour)
 	c.ok(err)
 	return r

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -83,7 +84,7 @@ func TestAClientOutsideTheClusterGetsTheMachine(t *testing.T) {
 	c.ok(err)
 	ended := make(chan error)
 	go func() {
-		ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x"}, &fromAfar{PacketConn: udp}, tcp)
+		ended <- dns.Serve(t.Context(), dns.Config{Registry: (*registry.Registry)(c.reg), Domain: "x"}, &fromAfar{PacketConn: udp}, tcp)
 	}()
 	t.Cleanup(func() { c.ok(<-ended) })
 	c.address["udp"] = udp.LocalAddr().String()

@@ -10,8 +10,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -78,7 +78,7 @@ func (l *leader) isOutdated(name string) bool {
 	return !reflect.DeepEqual(u.Moved, l.arranged[name].Moved)
 }
 
-func onMachine(cache *registry.Cache, names []string, machine string) []string {
+func onMachine(cache *recordstore.Cache, names []string, machine string) []string {
 	return slices.DeleteFunc(names, func(name string) bool {
 		u, _ := cache.Unit(name)
 		return u.Machine != machine

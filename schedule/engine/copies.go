@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 // copyWatch looks after the volume groups: it chooses their holders, and requests their drains and fail-overs.
 // It is owned by the goroutine of upkeep.run. A new leader starts its timers again.
 type copyWatch struct {
-	reg   *registry.Registry
+	reg   *recordstore.Registry
 	since map[groupTimer]time.Time
 	used  map[groupTimer]bool // in this round
 	next  time.Time           // of the next round if nothing changes; zero if there is none
@@ -46,7 +46,7 @@ func (w *copyWatch) hasLasted(t groupTimer, d time.Duration) bool {
 }
 
 // tend is one round.
-func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []record.Unit) (err error) {
+func (w *copyWatch) tend(ctx context.Context, cache *recordstore.Cache, units []record.Unit) (err error) {
 	w.used, w.next = map[groupTimer]bool{}, time.Time{}
 	defer maps.DeleteFunc(w.since, func(t groupTimer, _ time.Time) bool { return !w.used[t] })
 	if len(cache.VolumeGroups()) == 0 {
@@ -89,7 +89,7 @@ func (w *copyWatch) request(ctx context.Context, g record.VolumeGroup, m record.
 }
 
 // chooseHolders adds holders until enough of them are good. It drops a holder only when enough others are current.
-func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, l *layout.Layout, g record.VolumeGroup) error {
+func (w *copyWatch) chooseHolders(ctx context.Context, cache *recordstore.Cache, l *layout.Layout, g record.VolumeGroup) error {
 	var good, ready, unready, added []string // the ready ones are current, and could start the units
 	want, names := g.Copies-1, cache.Names()
 	for _, h := range g.Holders {
@@ -136,7 +136,7 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, l 
 }
 
 // countUp counts the holders that are up, and have no error.
-func countUp(cache *registry.Cache, g record.VolumeGroup) (n int) {
+func countUp(cache *recordstore.Cache, g record.VolumeGroup) (n int) {
 	for _, h := range g.Holders {
 		if _, isUp := cache.Machine(h.Machine); isUp && h.Error == "" {
 			n++

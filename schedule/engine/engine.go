@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -57,6 +58,8 @@ type Config struct {
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger
 }
+
+func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
 
 // Registered is a machine that joins the registry, such as an agent.Agent.
 type Registered interface {
@@ -106,7 +109,7 @@ func New(cfg Config) (*Engine, error) {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
 	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
-	return &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.Registry, cfg.Logger)}, nil
+	return &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.records(), cfg.Logger)}, nil
 }
 
 // SetInterval replaces Config.Interval, but not by less than its minimum. If the value changes, a leader
@@ -119,7 +122,7 @@ func (e *Engine) interval() time.Duration {
 
 // term is one leadership of the engine.
 type term struct {
-	lease    *registry.Lease
+	lease    *recordstore.Lease
 	acquired time.Time     // when the TTL of the lease began
 	interval time.Duration // from which that TTL is derived
 }
@@ -155,17 +158,17 @@ func (e *Engine) campaign(ctx context.Context) term {
 		lease, err := e.acquireLease(ctx, leaseIntervals*interval)
 		switch {
 		case err == nil:
-			e.loggedLeader, e.loggedName, e.loggedError = e.cfg.MachineID, e.cfg.Registry.MachineName(ctx, e.cfg.MachineID), ""
+			e.loggedLeader, e.loggedName, e.loggedError = e.cfg.MachineID, e.cfg.records().MachineName(ctx, e.cfg.MachineID), ""
 			e.counters.leadershipAcquired()
 			e.log.Info("engine leadership acquired", "machine", e.loggedName)
 			return term{lease, start, interval}
-		case errors.Is(err, registry.ErrLeaseHeld):
+		case errors.Is(err, recordstore.ErrLeaseHeld):
 			e.loggedError = ""
 			if e.waitForNoLeader(ctx) {
 				continue
 			}
 		case ctx.Err() == nil:
-			if !errors.Is(err, registry.ErrNewerEngine) {
+			if !errors.Is(err, recordstore.ErrNewerEngine) {
 				e.store.recordFailure()
 			}
 			if e.loggedError != err.Error() {
@@ -178,11 +181,11 @@ func (e *Engine) campaign(ctx context.Context) term {
 	return term{}
 }
 
-func (e *Engine) registration() *registry.Registration {
+func (e *Engine) registration() *recordstore.Registration {
 	if e.cfg.Agent == nil {
 		return nil
 	}
-	return e.cfg.Agent.Registration()
+	return (*recordstore.Registration)(e.cfg.Agent.Registration())
 }
 
 // waitForNoLeader waits until there is no leader, but at most for one TTL of the lease, so that the engine
@@ -195,30 +198,30 @@ func (e *Engine) waitForNoLeader(ctx context.Context) bool {
 	}
 	watchCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	err := e.cfg.Registry.WaitForNoLeader(watchCtx)
+	err := e.cfg.records().WaitForNoLeader(watchCtx)
 	return err == nil || watchCtx.Err() != nil
 }
 
 // acquireLease tries once to acquire the lease. It reads the lease first, because a read is
 // cheaper than a write that fails.
-func (e *Engine) acquireLease(ctx context.Context, ttl time.Duration) (*registry.Lease, error) {
-	me := registry.Leader{Machine: e.cfg.MachineID, Version: version}
-	holder, err := e.cfg.Registry.Leader(ctx)
+func (e *Engine) acquireLease(ctx context.Context, ttl time.Duration) (*recordstore.Lease, error) {
+	me := recordstore.Leader{Machine: e.cfg.MachineID, Version: version}
+	holder, err := e.cfg.records().Leader(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if holder.Machine != "" && holder.Machine != me.Machine && holder.Version >= me.Version {
 		if e.loggedLeader != holder.Machine {
-			name := e.cfg.Registry.MachineName(ctx, holder.Machine)
+			name := e.cfg.records().MachineName(ctx, holder.Machine)
 			e.log.Info("engine leader is another machine", "machine", name, "before", e.loggedName)
 			e.loggedLeader, e.loggedName = holder.Machine, name
 		}
-		return nil, registry.ErrLeaseHeld
+		return nil, recordstore.ErrLeaseHeld
 	}
-	if err := e.cfg.Registry.EnsureEngineVersion(ctx, version); err != nil {
+	if err := e.cfg.records().EnsureEngineVersion(ctx, version); err != nil {
 		return nil, err
 	}
-	return e.cfg.Registry.AcquireLease(ctx, me, ttl)
+	return e.cfg.records().AcquireLease(ctx, me, ttl)
 }
 
 // lead schedules units until ctx ends or the lease is lost. If ctx ends or the interval changes, it releases the
@@ -237,15 +240,15 @@ func (e *Engine) lead(ctx context.Context, t term) {
 	running.Go(func() { l.upkeep.run(leadCtx) })
 	running.Go(func() { l.history.followMachines(leadCtx, e.interval()) })
 	running.Go(func() { // the next renewal may not ask the store
-		if e.cfg.Agent != nil && e.cfg.Registry.WaitForNoLeader(leadCtx) == nil {
-			stop(registry.ErrLeaseLost)
+		if e.cfg.Agent != nil && e.cfg.records().WaitForNoLeader(leadCtx) == nil {
+			stop(recordstore.ErrLeaseLost)
 		}
 	})
 	l.run(leadCtx, t.lease.Wait)
 	stop(nil)
 	running.Wait()
 	err := <-renewed
-	if cause := context.Cause(leadCtx); errors.Is(cause, registry.ErrLeaseLost) {
+	if cause := context.Cause(leadCtx); errors.Is(cause, recordstore.ErrLeaseLost) {
 		err = cause
 	}
 	e.counters.leadershipEnded(err != nil)
@@ -284,7 +287,7 @@ func (e *Engine) renewLease(ctx context.Context, t term) error {
 			deadline = start.Add(valid)
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, registry.ErrLeaseLost) || !time.Now().Before(deadline):
+		case errors.Is(err, recordstore.ErrLeaseLost) || !time.Now().Before(deadline):
 			e.store.recordFailure()
 			return err
 		default:

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -22,15 +23,15 @@ import (
 )
 
 func TestNewNamesTheFieldThatIsWrong(t *testing.T) {
-	reg := registry.New(nil, registry.Config{})
+	reg := recordstore.New(nil, recordstore.Config{})
 	for _, c := range []struct {
 		cfg  engine.Config
 		want string
 	}{
 		{engine.Config{MachineID: "m1"}, "engine config: Registry is missing"},
-		{engine.Config{Registry: reg}, "engine config: MachineID is missing"},
-		{engine.Config{Registry: reg, MachineID: "m1", Schedule: schedule.Options{Strategy: 9}}, "engine config: Schedule: unknown strategy 9"},
-		{engine.Config{Registry: reg, MachineID: "m1", Interval: time.Millisecond}, "engine config: Interval 1ms is less than 200ms"},
+		{engine.Config{Registry: (*registry.Registry)(reg)}, "engine config: MachineID is missing"},
+		{engine.Config{Registry: (*registry.Registry)(reg), MachineID: "m1", Schedule: schedule.Options{Strategy: 9}}, "engine config: Schedule: unknown strategy 9"},
+		{engine.Config{Registry: (*registry.Registry)(reg), MachineID: "m1", Interval: time.Millisecond}, "engine config: Interval 1ms is less than 200ms"},
 	} {
 		if _, err := engine.New(c.cfg); err == nil || err.Error() != c.want {
 			t.Errorf("New(%+v): got error %v, want %s", c.cfg, err, c.want)
@@ -42,7 +43,7 @@ func TestRunRefusesASecondCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		defer w.end()
-		e, err := engine.New(engine.Config{Registry: w.reg, MachineID: "m1"})
+		e, err := engine.New(engine.Config{Registry: (*registry.Registry)(w.reg), MachineID: "m1"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +58,7 @@ func TestRunRefusesASecondCall(t *testing.T) {
 	})
 }
 
-func launch(t *testing.T, reg *registry.Registry, name string, options ...string) {
+func launch(t *testing.T, reg *recordstore.Registry, name string, options ...string) {
 	t.Helper()
 	f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\n" + strings.Join(options, "\n") + "\n"))
 	if err == nil {
@@ -68,7 +69,7 @@ func launch(t *testing.T, reg *registry.Registry, name string, options ...string
 	}
 }
 
-func placements(t *testing.T, reg *registry.Registry) map[string]string {
+func placements(t *testing.T, reg *recordstore.Registry) map[string]string {
 	t.Helper()
 	units, err := reg.Units(t.Context())
 	if err != nil {
@@ -96,7 +97,7 @@ func TestTwoLeadersDoNoHarm(t *testing.T) {
 		time.Sleep(time.Second)
 		must(t, w.startEngine("m2"))
 		time.Sleep(1500 * time.Millisecond) // m1 has just renewed; m2 checks the lease before the next renewal
-		if _, err := w.store.Delete(t.Context(), registry.DefaultPrefix+"lease/engine-leader", kv.DeleteOptions{}); err != nil {
+		if _, err := w.store.Delete(t.Context(), recordstore.DefaultPrefix+"lease/engine-leader", kv.DeleteOptions{}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
@@ -207,17 +208,17 @@ func TestEngineDoesNotLeadANewerCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		defer w.end()
-		if _, err := w.store.Set(t.Context(), registry.DefaultPrefix+"engine/version", "2", kv.SetOptions{}); err != nil {
+		if _, err := w.store.Set(t.Context(), recordstore.DefaultPrefix+"engine/version", "2", kv.SetOptions{}); err != nil {
 			t.Fatal(err)
 		}
 		must(t, w.startEngine("m1"))
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		log := w.takeLog()
-		if strings.Count(log, "\n") != 1 || !strings.Contains(log, registry.ErrNewerEngine.Error()) {
-			t.Errorf("log: got\n%swant one line that says %v", log, registry.ErrNewerEngine)
+		if strings.Count(log, "\n") != 1 || !strings.Contains(log, recordstore.ErrNewerEngine.Error()) {
+			t.Errorf("log: got\n%swant one line that says %v", log, recordstore.ErrNewerEngine)
 		}
-		if l, err := w.reg.Leader(t.Context()); err != nil || l != (registry.Leader{}) {
+		if l, err := w.reg.Leader(t.Context()); err != nil || l != (recordstore.Leader{}) {
 			t.Errorf("leader: got %+v, %v, want none", l, err)
 		}
 	})

@@ -11,30 +11,30 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // history turns the work of an engine into events. It is safe for concurrent use. Only followMachines
 // waits for the store.
 type history struct {
-	reg      *registry.Registry
+	reg      *recordstore.Registry
 	recorder *recorder.Recorder
-	changed  chan time.Time                 // capacity 1; has the time of the first change that followMachines has not seen
-	cache    atomic.Pointer[registry.Cache] // of the leader; set before its first plan
+	changed  chan time.Time                    // capacity 1; has the time of the first change that followMachines has not seen
+	cache    atomic.Pointer[recordstore.Cache] // of the leader; set before its first plan
 
 	mu      sync.Mutex
 	deleted map[string]bool // by ID: the last registration was deleted, and has not expired; guarded by mu
 }
 
 func newHistory(e *Engine) *history {
-	return &history{reg: e.cfg.Registry, recorder: e.recorder, changed: make(chan time.Time, 1), deleted: map[string]bool{}}
+	return &history{reg: e.cfg.records(), recorder: e.recorder, changed: make(chan time.Time, 1), deleted: map[string]bool{}}
 }
 
 func (h *history) name(id string) string { return h.cache.Load().MachineName(id) }
 
 // noteMachines notes how machines have left, and wakes followMachines.
-func (h *history) noteMachines(c registry.Changes) {
+func (h *history) noteMachines(c recordstore.Changes) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, id := range c.Machines {

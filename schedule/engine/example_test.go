@@ -7,7 +7,6 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,7 +32,7 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	if _, err := reg.Join(ctx, record.Machine{ID: "m1"}, "first", time.Minute); err != nil {
+	if _, err := reg.Join(ctx, registry.Machine{ID: "m1"}, "first", time.Minute); err != nil {
 		fmt.Println(err)
 	}
 	file, err := unit.Parse([]byte("[Service]\nExecStart=/bin/sleep 60\n"))
@@ -41,7 +40,7 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	if err := reg.CreateUnit(ctx, "hello.service", file, record.Launched); err != nil {
+	if err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched); err != nil {
 		fmt.Println(err)
 	}
 	for range cache.Changed() {

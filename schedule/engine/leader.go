@@ -15,8 +15,8 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // reloadInterval is how often a leader reads the whole registry again, in case it has missed
@@ -35,8 +35,8 @@ const reloadInterval = 10 * time.Minute
 type leader struct {
 	engine   *Engine
 	log      *slog.Logger
-	reg      *registry.Registry
-	cache    *registry.Cache
+	reg      *recordstore.Registry
+	cache    *recordstore.Cache
 	sched    *schedule.Scheduler
 	missing  missingMachines
 	rollouts *rollouts // has a goroutine of its own
@@ -65,7 +65,7 @@ func newLeader(e *Engine) *leader {
 		history:  h,
 		engine:   e,
 		log:      e.log,
-		reg:      e.cfg.Registry,
+		reg:      e.cfg.records(),
 		missing:  missingMachines{until: map[string]time.Time{}, ttl: defaultMachineTTL},
 		rollouts: newRollouts(e, h),
 		upkeep:   newUpkeep(e, h),
@@ -76,7 +76,7 @@ func newLeader(e *Engine) *leader {
 // run waits for the given delay and then schedules units until ctx ends.
 func (l *leader) run(ctx context.Context, delay time.Duration) {
 	for _ = wait.Sleep(ctx, delay); ctx.Err() == nil; {
-		cache, err := l.reg.Follow(ctx, registry.Scope{})
+		cache, err := l.reg.Follow(ctx, recordstore.Scope{})
 		if err != nil {
 			if ctx.Err() == nil {
 				l.engine.store.recordFailure()
@@ -88,7 +88,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 		}
 		l.cache = cache
 		l.history.cache.Store(cache)
-		l.history.noteMachines(registry.Changes{})
+		l.history.noteMachines(recordstore.Changes{})
 		l.follow(ctx)
 		cache.Close()
 	}
@@ -188,7 +188,7 @@ func (l *leader) schedule(ctx context.Context) bool {
 		return ok
 	}
 	// A rebalance is not retried, even if some writes have failed.
-	l.log.Info("rebalance finished", "goal", registry.FormatGoal(request.Goal), "budget", request.Budget, "moved", plan.Stats.Moved)
+	l.log.Info("rebalance finished", "goal", record.FormatGoal(request.Goal), "budget", request.Budget, "moved", plan.Stats.Moved)
 	if err := l.reg.FinishRebalance(ctx, request); err != nil {
 		l.log.Warn("rebalance request cannot be removed, it will expire", "err", err)
 	}
@@ -248,7 +248,7 @@ func (l *leader) setMissing(id string, until time.Time) {
 }
 
 // updateMachines copies changed machines from the cache to the scheduler.
-func (l *leader) updateMachines(c registry.Changes) {
+func (l *leader) updateMachines(c recordstore.Changes) {
 	machines := l.cache.Machines()
 	l.missing.updateTTL(machines)
 	var missingUntil time.Time
@@ -449,7 +449,7 @@ func (l *leader) writeStep(ctx context.Context, s schedule.Step) error {
 // isConflict reports whether a write failed because another engine, or a user, has scheduled
 // or unscheduled the unit.
 func isConflict(err error) bool {
-	return errors.Is(err, registry.ErrScheduled) || errors.Is(err, registry.ErrNotScheduled)
+	return errors.Is(err, recordstore.ErrScheduled) || errors.Is(err, recordstore.ErrNotScheduled)
 }
 
 func (l *leader) logStep(s schedule.Step, err error) {

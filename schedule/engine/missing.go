@@ -9,8 +9,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // defaultMachineTTL is the TTL of machines that do not publish it: the default of fleet 1.0.
@@ -34,7 +34,7 @@ const defaultMachineTTL = 30 * time.Second
 
 // takeChanges waits a moment after an expiry. Machines that expire together are separate events, and the
 // units of the first must not move to the second.
-func (l *leader) takeChanges(ctx context.Context) registry.Changes {
+func (l *leader) takeChanges(ctx context.Context) recordstore.Changes {
 	c := l.cache.TakeChanges()
 	if len(c.Expired) == 0 {
 		return c
@@ -50,7 +50,7 @@ func (l *leader) takeChanges(ctx context.Context) registry.Changes {
 // storeHealth records when the engine could not reach the store. It is safe for concurrent
 // use.
 type storeHealth struct {
-	registration func() *registry.Registration // may return nil
+	registration func() *recordstore.Registration // may return nil
 
 	mu      sync.Mutex
 	started time.Time // start of the engine; guarded by mu

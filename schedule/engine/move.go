@@ -10,9 +10,9 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -227,7 +227,7 @@ func (r *rollouts) whyCancel(m record.Move) string {
 	case !isToUp:
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
-		return registry.ErrNoMoves.Error()
+		return recordstore.ErrNoMoves.Error()
 	case m.Cause == record.MoveDrain && from.State != schedule.Draining && procedure.KindOf(m) != procedure.WayBack:
 		return "the drain has ended"
 	case m.Volumes != nil:

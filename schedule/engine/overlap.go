@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -153,7 +153,7 @@ func (r *rollouts) moveForRollout(ctx context.Context, u record.Unit) (m record.
 	case slices.ContainsFunc(units, func(u record.Unit) bool { return u.Options.NotMovable }):
 		return m, "it has Movable=no", nil
 	case !r.reg.CanMove(r.cache.Machines()):
-		return m, registry.ErrNoMoves.Error(), nil
+		return m, recordstore.ErrNoMoves.Error(), nil
 	}
 	all := slices.Clone(r.units)
 	all[slices.IndexFunc(all, func(other record.Unit) bool { return other.Name == u.Name })] = next

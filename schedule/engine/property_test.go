@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -35,7 +35,7 @@ func TestClusterIsValidAfterRandomEvents(t *testing.T) {
 			c, err := w.cluster()
 			must(t, err)
 			// A lost machine that takes no units keeps those that are active. Compute shows that no other can take them.
-			cache, err := w.reg.Follow(w.ctx, registry.Scope{})
+			cache, err := w.reg.Follow(w.ctx, recordstore.Scope{})
 			must(t, err)
 			defer cache.Close()
 			maps.DeleteFunc(c.Placed, func(name, id string) bool {

@@ -16,9 +16,9 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -67,7 +67,7 @@ const (
 // All decisions are in the registry, so a new leader can continue a rollout. Only the timers
 // for HealthGrace and HealthTimeout start again.
 type rollouts struct {
-	reg      *registry.Registry
+	reg      *recordstore.Registry
 	journal  JournalSource // may be nil
 	interval time.Duration // before a failed request is retried
 	log      *slog.Logger
@@ -78,7 +78,7 @@ type rollouts struct {
 	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out, or a move has changed
 
 	// These fields are owned by the goroutine of run.
-	cache   *registry.Cache
+	cache   *recordstore.Cache
 	layout  *layout.Layout // of this iteration
 	now     time.Time      // begin of this iteration
 	units   []record.Unit  // of this iteration
@@ -102,7 +102,7 @@ type unitOnMachine struct{ unit, machine string }
 func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
 		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
-		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
+		reg: e.cfg.records(), journal: e.cfg.Journal, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
 		sites: siteTrials{visits: e.cfg.Visits},
 	}
 }
@@ -130,7 +130,7 @@ func (r *rollouts) run(ctx context.Context) {
 
 // follow makes rollouts until all have ended, or until ctx ends.
 func (r *rollouts) follow(ctx context.Context) error {
-	cache, err := r.reg.Follow(ctx, registry.Scope{States: true})
+	cache, err := r.reg.Follow(ctx, recordstore.Scope{States: true})
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 			} else {
 				err = r.rollOutGroup(ctx, units)
 			}
-			if err != nil && !errors.Is(err, registry.ErrRolloutChanged) && ctx.Err() == nil {
+			if err != nil && !errors.Is(err, recordstore.ErrRolloutChanged) && ctx.Err() == nil {
 				r.log.Warn("rollout cannot continue, retrying", "err", err)
 				r.continueAt(time.Now().Add(r.interval))
 			}

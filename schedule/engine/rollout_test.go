@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,7 +22,7 @@ import (
 //	HealthCheck=typo       not loaded, because its file is invalid
 //	any other              active and healthy
 func (w *world) runUnits(id string) error {
-	cache, err := w.reg.Follow(w.ctx, registry.Scope{Machine: id})
+	cache, err := w.reg.Follow(w.ctx, recordstore.Scope{Machine: id})
 	if err != nil {
 		return err
 	}

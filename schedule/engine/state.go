@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // bindState binds the services that were stored below the level of registry.Config.GuardData to their state. It comes
@@ -25,7 +25,7 @@ func (l *leader) bindState(ctx context.Context) error {
 		}
 	}
 	for _, u := range loose {
-		if err := l.reg.BindState(ctx, u.Name); err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		if err := l.reg.BindState(ctx, u.Name); err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return err
 		}
 		l.linked = true

@@ -22,7 +22,7 @@ func runLeader(t *testing.T, opts schedule.Options, steps func(t *testing.T, w *
 		must(t, w.join("m1", []string{"cpu=1"}))
 		must(t, w.join("m2", []string{"cpu=2"}))
 		var err error
-		e, err = engine.New(engine.Config{Registry: w.reg, MachineID: "m1", Schedule: opts})
+		e, err = engine.New(engine.Config{Registry: (*registry.Registry)(w.reg), MachineID: "m1", Schedule: opts})
 		must(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel() // must run before w.end

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -81,7 +82,7 @@ func TestTranscripts(t *testing.T) {
 type world struct {
 	ctx      context.Context
 	store    *memory.Store
-	reg      *registry.Registry // for users and machines
+	reg      *recordstore.Registry // for users and machines
 	engines  map[string]*runningEngine
 	machines map[string]*runningMachine
 	running  sync.WaitGroup
@@ -105,7 +106,7 @@ type runningEngine struct {
 }
 
 type runningMachine struct {
-	presence *registry.Registration
+	presence *recordstore.Registration
 	die      context.CancelFunc
 	muted    atomic.Bool
 }
@@ -115,7 +116,7 @@ func newWorld(t *testing.T) *world {
 	return &world{
 		ctx:      t.Context(),
 		store:    store,
-		reg:      registry.New(store, registry.Config{}),
+		reg:      recordstore.New(store, recordstore.Config{}),
 		engines:  map[string]*runningEngine{},
 		machines: map[string]*runningMachine{},
 	}
@@ -185,7 +186,7 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) (string, error) {
 		}
 		return "", w.reg.SetMachineState(w.ctx, name, state)
 	case "rebalance":
-		goal, err := registry.ParseGoal(name)
+		goal, err := record.ParseGoal(name)
 		if err != nil {
 			return "", err
 		}

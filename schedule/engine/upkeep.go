@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -61,7 +61,7 @@ func (k *upkeep) run(ctx context.Context) {
 		}
 	})
 	var files map[unit.Hash]bool
-	copies := copyWatch{reg: k.Registry, since: map[groupTimer]time.Time{}}
+	copies := copyWatch{reg: k.records(), since: map[groupTimer]time.Time{}}
 	for delay := standbyDelay; ; {
 		var due <-chan time.Time
 		if !copies.next.IsZero() {
@@ -109,9 +109,9 @@ func (k *upkeep) collect(ctx context.Context) {
 		case <-wait.Beat(time.Hour):
 		}
 		var unused map[string]uint64
-		for isFirst := true; (isFirst || len(unused) > 0) && wait.Sleep(ctx, registry.CollectDelay) == nil; isFirst = false {
+		for isFirst := true; (isFirst || len(unused) > 0) && wait.Sleep(ctx, recordstore.CollectDelay) == nil; isFirst = false {
 			var err error
-			if unused, err = k.Registry.Collect(ctx, unused); err != nil && ctx.Err() == nil {
+			if unused, err = k.records().Collect(ctx, unused); err != nil && ctx.Err() == nil {
 				k.Logger.Warn("old unit files cannot be deleted, retrying", "err", err)
 			}
 		}
@@ -120,7 +120,7 @@ func (k *upkeep) collect(ctx context.Context) {
 
 // chooseStandbys asks the machine that would get a unit if its machine were lost. A machine that lacks
 // something is out of the next such plan, so the search goes on until one has it all.
-func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, units []record.Unit) (err error) {
+func (k *upkeep) chooseStandbys(ctx context.Context, cache *recordstore.Cache, units []record.Unit) (err error) {
 	if !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Supplies != nil }) {
 		return nil
 	}
@@ -132,7 +132,7 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, unit
 		}
 		if !layout.NeedsStandby(u.Name) {
 			for _, id := range surplus(cache, layout, u) {
-				err = errors.Join(err, k.Registry.RemoveSupply(ctx, u.Name, id))
+				err = errors.Join(err, k.records().RemoveSupply(ctx, u.Name, id))
 			}
 			continue
 		}
@@ -144,10 +144,10 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, unit
 	return err
 }
 
-func (k *upkeep) askForSupply(ctx context.Context, cache *registry.Cache, u record.Unit, machine string) error {
+func (k *upkeep) askForSupply(ctx context.Context, cache *recordstore.Cache, u record.Unit, machine string) error {
 	m, _ := cache.Machine(machine)
 	if _, isAsked := u.Supplies[machine]; m.Supplies && !isAsked {
-		if err := k.Registry.SetSupply(ctx, u.Name, machine, record.Supply{}); !errors.Is(err, registry.ErrUnitNotFound) {
+		if err := k.records().SetSupply(ctx, u.Name, machine, record.Supply{}); !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return err
 		}
 	}
@@ -167,7 +167,7 @@ func (k *upkeep) planLoss(layout *layout.Layout, lost string) map[string]string 
 }
 
 // surplus returns the machines that need not keep the images of a unit.
-func surplus(cache *registry.Cache, layout *layout.Layout, u record.Unit) (ids []string) {
+func surplus(cache *recordstore.Cache, layout *layout.Layout, u record.Unit) (ids []string) {
 	if u.Move != nil {
 		return nil
 	}
@@ -196,7 +196,7 @@ func surplus(cache *registry.Cache, layout *layout.Layout, u record.Unit) (ids [
 // update pulls the images of each file once, and then requests the rollouts together.
 func (k *upkeep) update(ctx context.Context) {
 	cache := k.history.cache.Load()
-	if level, err := k.Registry.Level(ctx); cache == nil || err == nil && level < pullLevel {
+	if level, err := k.records().Level(ctx); cache == nil || err == nil && level < pullLevel {
 		return
 	}
 	latest := map[string]unit.Images{} // by file and names
@@ -205,7 +205,7 @@ func (k *upkeep) update(ctx context.Context) {
 		if !isActive || u.RollingOut() || !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return use.AutoUpdate }) {
 			continue
 		}
-		present, err := k.Registry.Images(ctx, u, "") // with them, the machine asks no registry for an own image
+		present, err := k.records().Images(ctx, u, "") // with them, the machine asks no registry for an own image
 		maps.DeleteFunc(present, func(_ string, image unit.Image) bool { return !image.IsOwn() })
 		key := fmt.Sprint(u.Hash, u.Profile.Images, present)
 		if latest[key] == nil && err == nil {
@@ -226,11 +226,11 @@ const pullLevel = 5
 
 // rollOutImages does not try an image again that has failed, or that a user has taken back.
 func (k *upkeep) rollOutImages(ctx context.Context, before record.Unit, latest unit.Images) error {
-	u, err := k.Registry.Unit(ctx, before.Name)
+	u, err := k.records().Unit(ctx, before.Name)
 	if err != nil || u.Hash != before.Hash || u.DesiredState != before.DesiredState || u.RollingOut() {
 		return err
 	}
-	present, err := k.Registry.Images(ctx, u, "")
+	present, err := k.records().Images(ctx, u, "")
 	if err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (k *upkeep) rollOutImages(ctx context.Context, before record.Unit, latest u
 	case present.Has(next) || r != nil && (r.New == f.Hash() || r.Old == f.Hash()):
 		return nil
 	case u.DesiredState == record.Launched:
-		return k.Registry.RollOut(ctx, u.Name, f)
+		return k.records().RollOut(ctx, u.Name, f)
 	}
-	return k.Registry.ReplaceUnit(ctx, u.Name, f, u.DesiredState)
+	return k.records().ReplaceUnit(ctx, u.Name, f, u.DesiredState)
 }

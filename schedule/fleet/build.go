@@ -82,11 +82,11 @@ func (f builder) choose(ctx context.Context, arch string) (id string, _ error) {
 }
 
 func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, output io.Writer) (unit.Image, error) {
-	login, err := f.cfg.Registry.Login(ctx)
+	login, err := f.cfg.records().Login(ctx)
 	if err != nil {
 		return unit.Image{}, err
 	}
-	names, _ := f.cfg.Registry.Names(ctx) // without them, it is the short ID
+	names, _ := f.cfg.records().Names(ctx) // without them, it is the short ID
 	name := names.Of(f.cfg.Machine.ID)
 	if b.Flags, err = f.withLoadedBases(ctx, b); err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
@@ -112,7 +112,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 
 // withLoadedBases gets the loaded images that a Dockerfile names. It returns the flags of the build, and one for each of them.
 func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []string, _ error) {
-	loaded, err := f.cfg.Registry.LoadedImages(ctx)
+	loaded, err := f.cfg.records().LoadedImages(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +187,7 @@ func (f *Fleet) collectBuilds(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := builds.Collect(ctx, f.cfg.BuildStore, f.cfg.Registry.OwnImages); err != nil {
+	if err := builds.Collect(ctx, f.cfg.BuildStore, f.cfg.records().OwnImages); err != nil {
 		f.cfg.Logger.Debug("failed to delete the old records of builds, retrying", "err", err)
 	}
 }

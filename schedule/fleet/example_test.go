@@ -15,7 +15,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -30,7 +29,7 @@ func Example() {
 	runner := must(process.Open(ctx, process.Config{}))
 	defer runner.Close(ctx)
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
-	cfg := fleet.Config{Registry: registry.New(store, registry.Config{}), Runner: runner, Machine: record.Machine{ID: "m1"}, Token: rand.Text()}
+	cfg := fleet.Config{Registry: registry.New(store, registry.Config{}), Runner: runner, Machine: registry.Machine{ID: "m1"}, Token: rand.Text()}
 
 	f, err := fleet.Open(ctx, cfg)
 	if err != nil {

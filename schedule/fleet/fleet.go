@@ -49,6 +49,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/session"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -127,6 +128,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
+
 // Fleet has the parts of fleet on one machine. Its methods are safe for concurrent use.
 type Fleet struct {
 	cfg      Config
@@ -184,7 +187,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, transport)
+	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool
 	if cfg.Pool != nil {
 		if err := f.openPool(ctx, transport); err != nil {

@@ -60,7 +60,7 @@ func (f *Fleet) Images() http.Handler {
 
 // imageMachines returns the machines with Podman that this one can reach, and this one if it has Podman.
 func (f *Fleet) imageMachines(ctx context.Context) ([]record.Machine, error) {
-	machines, err := f.cfg.Registry.Machines(ctx)
+	machines, err := f.cfg.records().Machines(ctx)
 	return slices.DeleteFunc(machines, func(m record.Machine) bool {
 		isReachable := m.Endpoint != "" || f.isSelf(m)
 		return !m.Supplies || m.Facts["podman"] == "" || !isReachable
@@ -95,7 +95,7 @@ func (f *Fleet) keepImages(ctx context.Context, runner *quadlet.Runner) {
 }
 
 func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) error {
-	images, err := f.cfg.Registry.OwnImages(ctx)
+	images, err := f.cfg.records().OwnImages(ctx)
 	if len(images) == 0 {
 		return err
 	}
@@ -187,7 +187,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	if err != nil {
 		return nil, err
 	}
-	earlier, err := f.cfg.Registry.LoadedImages(ctx)
+	earlier, err := f.cfg.records().LoadedImages(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -207,7 +207,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 		if lacking := lackingArchitectures(machines, result.Image); lacking != nil {
 			result.Warnings = append(result.Warnings, "it is not for the machines with "+strings.Join(lacking, " or "))
 		}
-		if err := f.cfg.Registry.SetLoadedImage(ctx, result.LoadedImage); err != nil {
+		if err := f.cfg.records().SetLoadedImage(ctx, result.LoadedImage); err != nil {
 			return nil, err
 		}
 		results = append(results, result)

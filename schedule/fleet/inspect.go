@@ -14,8 +14,8 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -40,8 +40,8 @@ func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, def
 		defer client.Close()
 		return client.ImageCheck(ctx, chosen.ID, u, defaulted)
 	}
-	stored, err := f.cfg.Registry.Unit(ctx, u.Name)
-	if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+	stored, err := f.cfg.records().Unit(ctx, u.Name)
+	if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 		return nil, err
 	}
 	images, err := f.nextImages(ctx, u, stored.Hash != u.File.Hash())
@@ -71,7 +71,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 		targets, _, err := runner.ImageVolumes(ctx, u, o, false)
 		return targets, err
 	}
-	o.Login, err = f.cfg.Registry.Login(ctx)
+	o.Login, err = f.cfg.records().Login(ctx)
 	if _, isInvalid := errors.AsType[*record.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 	}
 	// The unit must run the image that these paths are from. Its machine can then copy it from this one.
 	maps.DeleteFunc(fetched, func(name string, image unit.Image) bool { return image.IsLocal() || !o.Images[name].IsLocal() })
-	if _, err := f.cfg.Registry.PinImages(ctx, next, chosen.ID, fetched, false); err != nil {
+	if _, err := f.cfg.records().PinImages(ctx, next, chosen.ID, fetched, false); err != nil {
 		return nil, err
 	}
 	return targets, f.adopt(ctx, runner, next, chosen)
@@ -114,14 +114,14 @@ func (f puller) inspector(ctx context.Context, machine string) (record.Machine, 
 // nextImages returns the images that a file would have as the next version of its unit.
 func (f puller) nextImages(ctx context.Context, u unit.Unit, mayRefresh bool) (unit.Images, error) {
 	images := u.File.Images()
-	stored, err := f.cfg.Registry.Unit(ctx, u.Name)
-	if errors.Is(err, registry.ErrUnitNotFound) {
+	stored, err := f.cfg.records().Unit(ctx, u.Name)
+	if errors.Is(err, recordstore.ErrUnitNotFound) {
 		return images, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	present, err := f.cfg.Registry.Images(ctx, stored, f.cfg.Machine.ID)
+	present, err := f.cfg.records().Images(ctx, stored, f.cfg.Machine.ID)
 	for _, use := range unit.ProfileOf(u.Name, u.File).Images {
 		image, isPinned := present[use.Name]
 		isRefreshed := use.Refresh && mayRefresh
@@ -138,7 +138,7 @@ func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next record.U
 	if err != nil || len(names) == 0 {
 		return err
 	}
-	records, err := f.cfg.Registry.Volumes(ctx)
+	records, err := f.cfg.records().Volumes(ctx)
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next record.U
 		return isRecorded || !slices.Contains(names, v.Name)
 	})
 	layout := layout.New([]record.Unit{next}, []record.Machine{self}, records)
-	return f.cfg.Registry.RecordVolumes(ctx, layout, next.Name, self.ID)
+	return f.cfg.records().RecordVolumes(ctx, layout, next.Name, self.ID)
 }
 
 // FindVolumes implements [api.VolumeInspector].

@@ -33,7 +33,7 @@ func (f *Fleet) Journal(ctx context.Context, machine, name string, opts unit.Jou
 }
 
 func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
-	machines, err := f.cfg.Registry.Machines(ctx)
+	machines, err := f.cfg.records().Machines(ctx)
 	if err != nil {
 		return nil, err
 	}

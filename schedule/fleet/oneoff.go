@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 const (
@@ -76,11 +76,11 @@ func (f *Fleet) sweepOneOffs(ctx context.Context) {
 func (f *Fleet) destroyOneOff(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, oneOffTimeout)
 	defer cancel()
-	u, err := f.cfg.Registry.Unit(ctx, name)
+	u, err := f.cfg.records().Unit(ctx, name)
 	if err == nil && u.Profile.Compose.OneOff {
-		err = f.cfg.Registry.DestroyUnit(ctx, name)
+		err = f.cfg.records().DestroyUnit(ctx, name)
 	}
-	if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+	if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
 		f.cfg.Logger.Warn("failed to destroy the unit of an ended command", "unit", name, "err", err)
 	}
 }

@@ -48,12 +48,12 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
 	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: runner}
 	f.keeper = copies.New(copies.Config{
-		Registry: cfg.Registry, Machine: cfg.Machine, Runner: runner, Disk: disk,
+		Registry: cfg.records(), Machine: cfg.Machine, Runner: runner, Disk: disk,
 		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
 			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")
 			r.ClocksAgree = func(ctx context.Context) bool {
-				now, err := cfg.Registry.AgreedTime(ctx)
+				now, err := cfg.records().AgreedTime(ctx)
 				return err == nil && now.IsUnanimous
 			}
 			return r
@@ -130,7 +130,7 @@ func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
 	if f.keeper == nil {
 		return "", nil
 	}
-	groups, err := f.cfg.Registry.VolumeGroups(ctx)
+	groups, err := f.cfg.records().VolumeGroups(ctx)
 	return groups.Of(volume, f.cfg.Machine.ID).ID, err
 }
 

@@ -27,7 +27,7 @@ func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (un
 		return nil, err
 	}
 	if supplier, ok := f.cfg.Runner.(unit.Supplier); ok && chosen.ID == f.cfg.Machine.ID {
-		login, err := f.cfg.Registry.Login(ctx)
+		login, err := f.cfg.records().Login(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -21,9 +21,9 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const poolDir, cacheDir = "/var/lib/strake-pool", "/var/cache/strake"
@@ -251,7 +251,7 @@ func removePool(ctx context.Context, _ Config) error {
 func (n *Node) storeVersion(ctx context.Context) (index uint64, revision int64, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	root, err := n.Store().Get(ctx, registry.DefaultPrefix, kv.GetOptions{})
+	root, err := n.Store().Get(ctx, recordstore.DefaultPrefix, kv.GetOptions{})
 	s, errStatus := n.cluster.Status(ctx)
 	for _, m := range s.Members {
 		if r, _ := n.report(ctx, m.Machine); r.V3 != nil { // a quorum is up, so others answer

@@ -26,7 +26,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/internal/grant"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 // Client is the access of one machine to its cluster. It uses the identity in Config.Dir, and also works
@@ -35,7 +35,7 @@ type Client struct {
 	cfg       Config
 	id        *trust.Identity
 	cluster   *cluster.Node
-	registry  *registry.Registry
+	registry  *recordstore.Registry
 	fleet     *api.Client
 	transport *http.Transport
 	grants    *grant.List
@@ -84,7 +84,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if c.cluster, err = cluster.New(c.cfg.cluster(), c.id); err != nil {
 		return nil, err
 	}
-	c.registry = registry.New(c.Store(), registry.Config{SecretKey: c.id.Secret(), Level: c.id, GuardData: true, ReadClock: c.readClock, Logger: cfg.Logger})
+	c.registry = recordstore.New(c.Store(), recordstore.Config{SecretKey: c.id.Secret(), Level: c.id, GuardData: true, ReadClock: c.readClock, Logger: cfg.Logger})
 	c.grants, c.author = grant.New(c.Store(), jointoken.Hash(c.id.CA())), author.Self()
 	if cfg.isDaemon {
 		c.author = "the daemon on " + self.Name

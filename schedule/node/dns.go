@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/fdstore"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The names under which systemd keeps the sockets of the DNS server. Queries then wait for the next
@@ -79,7 +80,7 @@ func (n *Node) serveDNS(ctx context.Context) (err error) {
 	}
 	n.setFailure(partDNS, "")
 	resolver := &dns.Resolver{Client: resolverClient}
-	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Resolver: resolver}, s.udp, s.tcp)
+	return dns.Serve(ctx, dns.Config{Registry: (*registry.Registry)(n.registry), Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Resolver: resolver}, s.udp, s.tcp)
 }
 
 func (n *Node) keepSockets(ctx context.Context, s dnsSockets) {

@@ -23,8 +23,8 @@ import (
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -77,7 +77,7 @@ func (o RestoreOptions) history() (record.BackupHistory, error) {
 
 // forgetOldMachines removes the registrations and the subnets from a restored store. Names, services and the overlay
 // would lead to these machines for the first moments of a drill.
-func forgetOldMachines(ctx context.Context, store kv.Store, reg *registry.Registry) error {
+func forgetOldMachines(ctx context.Context, store kv.Store, reg *recordstore.Registry) error {
 	machines, err := reg.Machines(ctx)
 	for _, m := range machines {
 		err = errors.Join(err, reg.Evict(ctx, m.ID))

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/reboot/rollout"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 // SetCatchUpTime sets how long the Status of c waits for current states. It returns the former limit.
@@ -26,7 +26,7 @@ func RunOSUpdatesWithoutBus(ctx context.Context, cfg Config, o OSConfig) error {
 }
 
 // RegistryOf returns the registry that the parts of a machine use.
-func RegistryOf(c *Client) *registry.Registry { return c.registry }
+func RegistryOf(c *Client) *recordstore.Registry { return c.registry }
 
 // ChooseBackup is the choice that RestoreFrom makes.
 var ChooseBackup = chooseBackup

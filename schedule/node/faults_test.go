@@ -15,9 +15,9 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -41,7 +41,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	ctx := t.Context()
 	store := memory.New()
 	defer store.Close()
-	reg := registry.New(store, registry.Config{})
+	reg := recordstore.New(store, recordstore.Config{})
 	for _, name := range []string{"m1", "m2", "m3"} {
 		_, err := reg.Join(ctx, record.Machine{ID: name, Facts: map[string]string{"hostname": name}}, name, time.Hour)
 		check(err)

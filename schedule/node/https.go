@@ -16,10 +16,10 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -45,7 +45,7 @@ type HTTPSConfig struct {
 // readIngress returns IngressUnit, or the zero Unit. It fails if a user's unit has this name.
 func (c *Client) readIngress(ctx context.Context) (record.Unit, error) {
 	u, err := c.registry.Unit(ctx, IngressUnit)
-	if errors.Is(err, registry.ErrUnitNotFound) {
+	if errors.Is(err, recordstore.ErrUnitNotFound) {
 		return record.Unit{}, nil
 	}
 	if err == nil && !router.IsProxy(u) {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -50,7 +50,7 @@ func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 				if got, want := departures(t, a, way.name), []record.EventKind{record.EventMachineDown}; !slices.Equal(got, want) {
 					return fmt.Errorf("the machine that %s: got the events %v, want %v", way.name, got, want)
 				}
-				if got := must(registry.New(a.Store(), registry.Config{}).Names(ctx)); len(got) != 1 {
+				if got := must(recordstore.New(a.Store(), recordstore.Config{}).Names(ctx)); len(got) != 1 {
 					return fmt.Errorf("the machine that %s: got the names %v, want only a", way.name, got)
 				}
 				return nil
@@ -68,7 +68,7 @@ func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		b := start(t, config(t, "b"), a)
-		check(registry.New(a.Store(), registry.Config{}).UpdateVolumeGroup(ctx, "rows", func(g *record.VolumeGroup) error {
+		check(recordstore.New(a.Store(), recordstore.Config{}).UpdateVolumeGroup(ctx, "rows", func(g *record.VolumeGroup) error {
 			*g = record.VolumeGroup{
 				ID:         "rows",
 				Volumes:    []unit.Volume{{Name: "rows"}},
@@ -104,7 +104,7 @@ func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
 		a := start(t, config(t, "a"), nil)
 		deployWeb(t, a, "Pin=first\n[Service]\nStateDirectory=rows\n")
 		b := start(t, config(t, "b"), a)
-		check(registry.New(b.Store(), registry.Config{}).SetDesiredState(ctx, "web.service", record.Inactive))
+		check(recordstore.New(b.Store(), recordstore.Config{}).SetDesiredState(ctx, "web.service", record.Inactive))
 		time.Sleep(10 * time.Second)
 		_, err := a.HandOver(ctx)
 		wantError(t, err, "web.service needs the volume /var/lib/rows")

@@ -31,6 +31,7 @@ import (
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -173,7 +174,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	timers := n.timers()
 	leases, _ := n.Store().(kv.Leaser) // it is one
 	cfg := fleet.Config{
-		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
+		Registry: (*registry.Registry)(n.registry), Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: timers.engineInterval(), Leases: leases,
 		Heal: !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),

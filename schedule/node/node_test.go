@@ -25,8 +25,8 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/memory"
 )
 
@@ -126,7 +126,7 @@ func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 			t.Errorf("got %+v, want a confirmed removal of c", r)
 		}
 		awaitStatus(t, b, "b up; a up; web.service is working on b")
-		for id, m := range must(registry.New(b.Store(), registry.Config{}).Names(ctx)) {
+		for id, m := range must(recordstore.New(b.Store(), recordstore.Config{}).Names(ctx)) {
 			if m.Down {
 				t.Errorf("got the name %s for %s, want none after its removal", m.Name, id)
 			}

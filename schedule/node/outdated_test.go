@@ -10,9 +10,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/memory"
 )
 
@@ -56,7 +56,7 @@ func wantNoGreen(t testing.TB, n *node.Node, reason string) {
 		}
 		cancel()
 	}
-	if stored := must(registry.New(n.Store(), registry.Config{}).States(ctx, "")); !stored[0].State.IsActive() {
+	if stored := must(recordstore.New(n.Store(), recordstore.Config{}).States(ctx, "")); !stored[0].State.IsActive() {
 		t.Errorf("the store has %+v, want the state from before the outage", stored)
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 func TestBackupsWaitForTheRecoveryKey(t *testing.T) {
@@ -35,7 +35,7 @@ func TestBackupsWaitForTheRecoveryKey(t *testing.T) {
 
 		wantWarning := func(n *node.Node, want bool, when string) {
 			t.Helper()
-			check(registry.New(n.Store(), registry.Config{}).UpdateRepository(limited(t), func(r *record.Repository) {
+			check(recordstore.New(n.Store(), recordstore.Config{}).UpdateRepository(limited(t), func(r *record.Repository) {
 				r.Address = address // as an earlier release has turned them on
 				r.Paused = false
 			}))

@@ -21,10 +21,10 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // RestoreOptions tell Restore how to read a backup.
@@ -178,7 +178,9 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		return err
 	}
 	mark, _ := json.Marshal(from) // cannot fail
-	open := func(store kv.Store) *registry.Registry { return registry.New(store, registry.Config{SecretKey: o.Key}) }
+	open := func(store kv.Store) *recordstore.Registry {
+		return recordstore.New(store, recordstore.Config{SecretKey: o.Key})
+	}
 	var steps cluster.RestoreSteps
 	// The record comes before the first start, so that no part of a drill ever takes itself for the old cluster.
 	steps.Prepare = func(store kv.Store) error {
@@ -221,7 +223,7 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 }
 
 // noteLastBackups lets the status name the backup that a restore of each group takes.
-func noteLastBackups(ctx context.Context, reg *registry.Registry, history []restic.Snapshot) error {
+func noteLastBackups(ctx context.Context, reg *recordstore.Registry, history []restic.Snapshot) error {
 	groups, err := reg.VolumeGroups(ctx)
 	for _, g := range groups {
 		last, missing := restic.Find(history, copies.GroupTag(g), time.Time{})
@@ -237,7 +239,7 @@ func noteLastBackups(ctx context.Context, reg *registry.Registry, history []rest
 }
 
 // noteBackupsInPlace is noteLastBackups for the volumes outside the pool. The store may be older than their first backup.
-func noteBackupsInPlace(ctx context.Context, reg *registry.Registry, history []restic.Snapshot) error {
+func noteBackupsInPlace(ctx context.Context, reg *recordstore.Registry, history []restic.Snapshot) error {
 	volumes, err := reg.Volumes(ctx)
 	for _, v := range volumes {
 		last, missing := copies.LastInPlace(history, v)

@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The requests that a Client sends to a Node.
@@ -40,7 +41,7 @@ const briefQuery = "brief"
 // handler serves Ports.API.
 func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
-		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
+		Registry: (*registry.Registry)(n.registry), Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
 		Status: n.pageStatus, Usage: n.fetchUsage, Requests: n.Requests, Grants: n.grants, MustLogIn: n.mustLogIn(),
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {

@@ -20,8 +20,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
 )
@@ -124,15 +124,15 @@ func (c *farCluster) awaitGreen(i int) (s node.Status) {
 func (c *farCluster) wantCalm(event string, during func()) {
 	c.t.Helper()
 	ctx := c.t.Context()
-	begin := must(c.nodes[0].Store().Get(ctx, registry.DefaultPrefix, kv.GetOptions{})).Index
+	begin := must(c.nodes[0].Store().Get(ctx, recordstore.DefaultPrefix, kv.GetOptions{})).Index
 	during()
 	c.awaitGreen(0)
 	if starts := c.takeStarts(); starts != nil {
 		c.t.Errorf("%s: got %q, want no start", event, starts)
 	}
 	store := c.nodes[0].Store()
-	end := must(store.Set(ctx, registry.DefaultPrefix+"end", "", kv.SetOptions{})).Node.ModifiedIndex
-	for ev, err := range must(store.Watch(ctx, registry.DefaultPrefix, kv.WatchOptions{Recursive: true, From: begin + 1})).Events {
+	end := must(store.Set(ctx, recordstore.DefaultPrefix+"end", "", kv.SetOptions{})).Node.ModifiedIndex
+	for ev, err := range must(store.Watch(ctx, recordstore.DefaultPrefix, kv.WatchOptions{Recursive: true, From: begin + 1})).Events {
 		if check(err); ev.Node.ModifiedIndex >= end {
 			break
 		}
@@ -407,7 +407,7 @@ func TestAChangeOfTheTimingWhileAMachineIsCutOffRunsNoUnitTwice(t *testing.T) {
 		clustertest.Run(t, func(t testing.TB) {
 			c := newFarCluster(t, 4)
 			check(c.nodes[0].SetTiming(limited(t), timings[0]))
-			reg := registry.New(c.nodes[0].Store(), registry.Config{})
+			reg := recordstore.New(c.nodes[0].Store(), recordstore.Config{})
 			for _, id := range []string{"a", "b", "c"} {
 				check(reg.SetMachineState(t.Context(), id, schedule.Cordoned))
 			}

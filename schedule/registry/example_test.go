@@ -6,7 +6,6 @@ import (
 	"log"
 
 	"github.com/strakeproject/strake/kv/memory"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -28,7 +27,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := reg.CreateUnit(ctx, "hello.service", file, record.Launched); err != nil {
+	if err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched); err != nil {
 		log.Fatal(err)
 	}
 	if err := reg.Schedule(ctx, "hello.service", "m1"); err != nil {
@@ -54,7 +53,7 @@ func ExampleCache_TakeChanges() {
 		log.Fatal(err)
 	}
 	reg := registry.New(store, registry.Config{})
-	err = reg.CreateUnit(ctx, "hello.service", file, record.Launched)
+	err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,245 +1,224 @@
+// Package registry stores the state of a cluster in a key-value store:
+//
+//	reg := registry.New(store, registry.Config{})
+//	err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
+//
+//	cache, err := reg.Follow(ctx, registry.Scope{})
+//	defer cache.Close()
+//	for {
+//		select {
+//		case <-ctx.Done():
+//			return
+//		case <-cache.Changed():
+//		}
+//		for _, name := range cache.TakeChanges().Units {
+//			if u, ok := cache.Unit(name); ok {
+//				fmt.Println(name, u.DesiredState)
+//			}
+//		}
+//	}
+//
+// The registry has the units with their desired states, the machines, the machine that each unit is
+// scheduled to, and the state of each unit on its machine. Package record describes these nouns. The keys are
+// those of fleet 1.0 with a few additions that fleet ignores, so fleet's own tools can use the same registry.
+//
+// Pass a [Registry] to package fleet, or to an engine, an agent and a server of the API. For drains, volumes,
+// images and all else that fleetctl does, use a client of that API.
+//
+// Several processes may write at the same time. Writes that could conflict are conditional:
+// the later one fails with an error such as [ErrScheduled].
 package registry
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
+	"iter"
 	"log/slog"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
 
 // DefaultPrefix is the root of fleet's keys.
-const DefaultPrefix = "/_coreos.com/fleet/"
+const DefaultPrefix = recordstore.DefaultPrefix
 
 // Config holds the options of a Registry. The zero value is right for most programs.
 type Config struct {
 	// Prefix is the root of the registry's keys. Default DefaultPrefix.
 	Prefix string
-	// Timeout is the time limit for each request to the store, except watches. Default
-	// 5 s.
+	// Timeout is the time limit for each request to the store, except watches. Default 5 s.
 	Timeout time.Duration
-	// Derive selects how the scheduler uses the limits in a unit's [Service] section,
-	// such as MemoryMax. All programs of a cluster must use the same value. Default
-	// unitfile.Estimate.
+	// Derive selects how the scheduler uses the limits in a unit's [Service] section, such as MemoryMax.
+	// All programs of a cluster must use the same value. Default unitfile.Estimate.
 	Derive unitfile.Derive
 	// SecretKey encrypts the secrets. It is random text, for example from crypto/rand.Text, and
 	// must be the same on all machines. Default: secrets are disabled.
 	SecretKey string
-	// Level is the source of the cluster's level. The registry refuses unit options above that level.
-	// Default: the lowest level of the machines that are up.
-	Level Leveler
-	// Now is the wall clock of this machine. Default: time.Now.
-	Now func() time.Time
-	// ReadClock asks a machine for its wall clock, see [AgreedTime]. Default: this machine counts as the only one.
-	ReadClock func(ctx context.Context, machineID string) (time.Time, error)
-	// GuardData gives up two rules of fleet that lose data, from cluster level 7 on. A service stays with its
-	// [unit.Profile.State], and a plan gives AtMostOnce= to the only writer of a network volume, so the store must have
-	// leases. All programs of a cluster must use the same value. Package node sets it. Default: off.
-	GuardData bool
-	// Logger receives warnings about unreadable entries and failed watches. Default:
-	// no logging.
+	// Logger receives warnings about unreadable entries and failed watches. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Registry reads and writes the state of a cluster. All methods are safe for concurrent
-// use. Returned errors name the key or the unit. They wrap an error of this package, of
-// package kv, or of the context.
-type Registry struct {
-	store     kv.Store
-	keys      keyLayout
-	timeout   time.Duration
-	secretKey string
-	level     Leveler
-	clock     *wallClock
-	guardData bool
-	derive    unitfile.Derive
-	log       *slog.Logger
-	recorded  atomic.Uint64 // weighs the events that this Registry has written, see trimEvery
-
-	mu     sync.Mutex
-	caches map[*replica]*Cache // the first cache of each open replica; guarded by mu
-}
+// Registry reads and writes the state of a cluster. All methods are safe for concurrent use. Returned errors name
+// the key or the unit. They wrap an error of this package, a [*record.InvalidError], or an error of package kv or of
+// the context.
+type Registry recordstore.Registry
 
 // New returns the registry in store. It does no I/O.
 func New(store kv.Store, cfg Config) *Registry {
-	cfg.Prefix = cmp.Or(cfg.Prefix, DefaultPrefix)
-	if cfg.Timeout <= 0 {
-		cfg.Timeout = 5 * time.Second
-	}
-	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Registry{
-		store:     store,
-		keys:      keyLayout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
-		timeout:   cfg.Timeout,
-		secretKey: cfg.SecretKey,
-		level:     cfg.Level,
-		clock:     newWallClock(cfg),
-		guardData: cfg.GuardData,
-		derive:    cfg.Derive,
-		log:       cfg.Logger,
-		caches:    make(map[*replica]*Cache),
-	}
+	return (*Registry)(recordstore.New(store, recordstore.Config{
+		Prefix:    cfg.Prefix,
+		Timeout:   cfg.Timeout,
+		Derive:    cfg.Derive,
+		SecretKey: cfg.SecretKey,
+		Logger:    cfg.Logger,
+	}))
 }
 
-// Errors for errors.Is. A call that returns one of them had no effect.
+func (r *Registry) records() *recordstore.Registry { return (*recordstore.Registry)(r) }
+
+// Errors for errors.Is, also from a client of the API. A call that returns one of them had no effect.
 var (
-	// ErrUnitNotFound: no unit has that name.
-	ErrUnitNotFound = errors.New("unit does not exist")
-	// ErrUnitExists: another unit has that name.
-	ErrUnitExists = errors.New("unit already exists")
-	// ErrScheduled: the unit is already scheduled to a machine. Unschedule it first.
-	ErrScheduled = errors.New("unit is already scheduled")
-	// ErrNotScheduled: the unit is not scheduled to the machine given in the call.
-	ErrNotScheduled = errors.New("unit is not scheduled to that machine")
-	// ErrPinned: the unit is pinned to another machine.
-	ErrPinned = errors.New("unit is pinned to another machine")
-	// ErrRolloutChanged: another process has changed the rollout or the file of the unit.
-	// Read the unit again.
-	ErrRolloutChanged = errors.New("rollout has changed")
-	// ErrMachineExists: another machine is registered with the same ID. Retry when it
-	// has left or its TTL has expired.
-	ErrMachineExists = errors.New("machine ID is taken by another machine")
-	// ErrSuperseded: a newer process has joined with the same machine ID. The older
-	// process must stop.
-	ErrSuperseded = errors.New("a later process of this machine has taken over")
-	// ErrLeaseHeld: another engine leads. Retry when its lease has expired.
-	ErrLeaseHeld = errors.New("lease is held by another engine")
-	// ErrLeaseLost: the lease has expired or another engine has taken it.
-	ErrLeaseLost = errors.New("lease is lost")
-	// ErrNewerEngine: the cluster runs engines of a newer version.
-	ErrNewerEngine = errors.New("cluster runs a newer engine version")
-	// ErrRebalancePending: the engine has not yet handled the previous rebalance
-	// request. Retry later.
-	ErrRebalancePending = errors.New("a rebalance is under way")
+	// ErrUnitNotFound means that no unit has that name.
+	ErrUnitNotFound = recordstore.ErrUnitNotFound
+	// ErrUnitExists means that another unit has that name.
+	ErrUnitExists = recordstore.ErrUnitExists
+	// ErrScheduled means that the unit is already scheduled to a machine. Unschedule it first.
+	ErrScheduled = recordstore.ErrScheduled
+	// ErrNotScheduled means that the unit is not scheduled to the machine in the call.
+	ErrNotScheduled = recordstore.ErrNotScheduled
+	// ErrMachineExists means that another machine has the same ID. Retry when it has left or its TTL has expired.
+	ErrMachineExists = recordstore.ErrMachineExists
+	// ErrSuperseded means that a newer process has joined with the same machine ID. The older process must stop.
+	ErrSuperseded = recordstore.ErrSuperseded
+	// ErrRebalancePending means that the engine has not yet handled the previous rebalance. Retry later.
+	ErrRebalancePending = recordstore.ErrRebalancePending
 )
 
-// errCorrupt marks a unit whose keys have invalid values.
-var errCorrupt = errors.New("cannot be read")
+// The nouns that most programs need. Package record has their descriptions, and all others.
+type (
+	Unit      = record.Unit
+	UnitState = record.UnitState
+	Machine   = record.Machine
+	State     = record.State
+)
 
-// about puts a subject such as "unit web.service" before the text of an error. It returns nil for nil.
-func about(subject string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%s: %w", subject, err)
+// The states of a unit.
+const (
+	Inactive = record.Inactive
+	Loaded   = record.Loaded
+	Launched = record.Launched
+)
+
+// Working is the kind of the verdict on a unit that runs as it should.
+const Working = record.Working
+
+// CreateUnit stores a new unit. The desired state of a template must be Inactive. If the name is taken, CreateUnit
+// fails with ErrUnitExists.
+func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+	return r.records().CreateUnit(ctx, name, f, desired)
 }
 
-// exists reports whether a key exists.
-func (r *Registry) exists(ctx context.Context, key string) (bool, error) {
-	_, err := r.read(ctx, key, false)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return false, nil
-	}
-	return err == nil, err
+// ReplaceUnit changes the file and the desired state of a unit, without a rollout. The unit stays on its machine.
+func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+	return r.records().ReplaceUnit(ctx, name, f, desired)
 }
 
-// read reads a key. If recursive is set, the event also has all keys below it.
-func (r *Registry) read(ctx context.Context, key string, recursive bool) (kv.Event, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	ev, err := r.store.Get(ctx, key, kv.GetOptions{Recursive: recursive, Sorted: true, Quorum: true})
-	if err != nil {
-		return ev, fmt.Errorf("read %s: %w", key, err)
-	}
-	return ev, nil
+// RollOut asks the engine to replace the file of a launched unit, and to restore the old file if the new one fails.
+// The request supersedes an unfinished rollout of the unit.
+func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error {
+	return r.records().RollOut(ctx, name, f)
 }
 
-// write runs a callback that writes to the store, and copies the result to the open caches, so
-// that the caller can read its own write there. If the key refers to a unit file, pass that
-// file; otherwise pass nil.
-func (r *Registry) write(ctx context.Context, verb, key string, file *unit.File, change func(context.Context) (kv.Event, error)) (kv.Event, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	ev, err := change(ctx)
-	if err != nil {
-		return ev, fmt.Errorf("%s %s: %w", verb, key, err)
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, c := range r.caches {
-		c.applyLocal(ev, file)
-	}
-	return ev, nil
+// SetDesiredState changes the desired state of a unit.
+func (r *Registry) SetDesiredState(ctx context.Context, name string, desired State) error {
+	return r.records().SetDesiredState(ctx, name, desired)
 }
 
-func (r *Registry) set(ctx context.Context, key, value string, ttl time.Duration) (kv.Event, error) {
-	return r.setFor(ctx, key, value, lifetime{ttl: ttl})
+// SetApplication records the application that a unit belongs to, until the unit is destroyed.
+func (r *Registry) SetApplication(ctx context.Context, name, application string) error {
+	return r.records().SetApplication(ctx, name, application)
 }
 
-func (r *Registry) create(ctx context.Context, key, value string, ttl time.Duration) (kv.Event, error) {
-	return r.createFor(ctx, key, value, lifetime{ttl: ttl})
+// DestroyUnit removes a unit in any state, even if its file is unreadable. The agent of its machine then stops it.
+func (r *Registry) DestroyUnit(ctx context.Context, name string) error {
+	return r.records().DestroyUnit(ctx, name)
 }
 
-func (r *Registry) compareAndSwap(ctx context.Context, key, value string, cond kv.Condition, ttl time.Duration) (kv.Event, error) {
-	return r.swapFor(ctx, key, value, cond, lifetime{ttl: ttl})
+// Schedule assigns a unit to a machine, as an engine does. It fails with ErrScheduled.
+func (r *Registry) Schedule(ctx context.Context, name, machine string) error {
+	return r.records().Schedule(ctx, name, machine)
 }
 
-func (r *Registry) setFor(ctx context.Context, key, value string, life lifetime) (kv.Event, error) {
-	return r.write(ctx, "write", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.Set(ctx, key, value, kv.SetOptions{TTL: life.ttl, Lease: life.lease})
-	})
+// Unschedule removes a unit from a machine. It fails with ErrNotScheduled.
+func (r *Registry) Unschedule(ctx context.Context, name, machine string) error {
+	return r.records().Unschedule(ctx, name, machine)
 }
 
-func (r *Registry) createFor(ctx context.Context, key, value string, life lifetime) (kv.Event, error) {
-	return r.write(ctx, "create", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.Create(ctx, key, value, kv.CreateOptions{TTL: life.ttl, Lease: life.lease})
-	})
+// Unit reads one unit. It fails with ErrUnitNotFound.
+func (r *Registry) Unit(ctx context.Context, name string) (Unit, error) {
+	return r.records().Unit(ctx, name)
 }
 
-func (r *Registry) swapFor(ctx context.Context, key, value string, cond kv.Condition, life lifetime) (kv.Event, error) {
-	return r.write(ctx, "swap", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.CompareAndSwap(ctx, key, value, cond, kv.UpdateOptions{TTL: life.ttl, Lease: life.lease})
-	})
+// Units reads all units, sorted by name. It logs a warning for each unreadable unit, and leaves it out.
+func (r *Registry) Units(ctx context.Context) ([]Unit, error) { return r.records().Units(ctx) }
+
+// States reads the states of a unit, or of all units if the name is empty, sorted by unit and machine.
+func (r *Registry) States(ctx context.Context, name string) ([]UnitState, error) {
+	return r.records().States(ctx, name)
 }
 
-// delete removes a key. It returns no error if the key does not exist.
-func (r *Registry) delete(ctx context.Context, key string, opts kv.DeleteOptions) error {
-	_, err := r.write(ctx, "delete", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.Delete(ctx, key, opts)
-	})
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return nil
-	}
-	return err
+// Machines reads the registered machines, sorted by ID.
+func (r *Registry) Machines(ctx context.Context) ([]Machine, error) { return r.records().Machines(ctx) }
+
+// Names reads the names of all machines, also of those that are down.
+func (r *Registry) Names(ctx context.Context) (record.Names, error) { return r.records().Names(ctx) }
+
+// Overview reads all machines, units and states, with the verdict on each unit.
+func (r *Registry) Overview(ctx context.Context) (record.Overview, error) {
+	o, err := r.records().Overview(ctx)
+	return o.Overview, err
 }
 
-func (r *Registry) compareAndDelete(ctx context.Context, key string, cond kv.Condition) error {
-	_, err := r.write(ctx, "delete", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.CompareAndDelete(ctx, key, cond)
-	})
-	return err
+// Secret reads and decrypts a secret.
+func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
+	return r.records().Secret(ctx, name)
 }
 
-// refresh extends the TTL of a key. Watchers do not get an event.
-func (r *Registry) refresh(ctx context.Context, key string, ttl time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	_, err := r.store.Set(ctx, key, "", kv.SetOptions{TTL: ttl, Refresh: true})
-	return about("refresh "+key, err)
+// SetSecret encrypts a value and stores it. A unit gets the value at its next start.
+func (r *Registry) SetSecret(ctx context.Context, name string, value []byte) error {
+	return r.records().SetSecret(ctx, name, value)
 }
 
-// deleteIfEmpty removes a directory if it has no entries.
-func (r *Registry) deleteIfEmpty(ctx context.Context, key string) error {
-	err := r.delete(ctx, key, kv.DeleteOptions{Dir: true})
-	if errors.Is(err, kv.ErrDirNotEmpty) {
-		return nil
-	}
-	return err
+// Events reads the events at or after since, oldest first.
+func (r *Registry) Events(ctx context.Context, since time.Time) ([]record.Event, error) {
+	return r.records().Events(ctx, since)
 }
 
-// conditionFailed reports whether a conditional write failed because the key has
-// another value or does not exist.
-func conditionFailed(err error) bool {
-	return errors.Is(err, kv.ErrCompareFailed) || errors.Is(err, kv.ErrKeyNotFound)
+// FollowEvents yields the result of Events, and then each event when it is recorded, until ctx ends. Such
+// an event can be older than the previous one. While the store is away, FollowEvents waits.
+func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[record.Event] {
+	return r.records().FollowEvents(ctx, since)
 }
 
-func keyOf(n *kv.Node) stored.Key { return stored.Key{Index: n.ModifiedIndex, Value: n.Value} }
+// Join registers a machine for ttl, as an agent does. If the ID is registered, it fails with ErrMachineExists, unless both
+// have the same non-empty Identity. The incarnation tells the processes of one machine apart: pass new random text.
+func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl time.Duration) (*Registration, error) {
+	reg, err := r.records().Join(ctx, m, incarnation, ttl)
+	return (*Registration)(reg), err
+}
+
+// Registration keeps a machine in the cluster.
+type Registration recordstore.Registration
+
+// Heartbeat extends the registration by its TTL, or registers the machine again. It fails with ErrSuperseded.
+func (reg *Registration) Heartbeat(ctx context.Context) error {
+	return (*recordstore.Registration)(reg).Heartbeat(ctx)
+}
+
+// Leave removes the machine from the cluster. If a newer process has joined, it does nothing.
+func (reg *Registration) Leave(ctx context.Context) error {
+	return (*recordstore.Registration)(reg).Leave(ctx)
+}

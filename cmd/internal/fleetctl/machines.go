@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // This file has the commands for operators of machines: cordon, uncordon, drain and rebalance.
@@ -152,7 +151,7 @@ type rebalanceCmd struct {
 
 // Run asks the engine to move units for a better use of the machines.
 func (c *rebalanceCmd) Run(ctx context.Context, a *app) error {
-	goal, err := registry.ParseGoal(c.Goal)
+	goal, err := record.ParseGoal(c.Goal)
 	if err != nil {
 		return a.fail("%v", err)
 	}

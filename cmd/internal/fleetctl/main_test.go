@@ -3,6 +3,7 @@ package fleetctl
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
@@ -238,16 +240,23 @@ func (c *cluster) leave(digit string) error {
 }
 
 func (c *cluster) recordGroup(volume, source, holder string) error {
-	ctx := context.Background()
-	err := c.reg.UpdateRepository(ctx, func(r *record.Repository) { *r = record.Repository{Address: "/backup", KeyFetched: true} })
-	return errors.Join(err, c.reg.UpdateVolumeGroup(ctx, "group", func(g *record.VolumeGroup) error {
-		*g = record.VolumeGroup{
-			ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},
-			GroupRules: record.GroupRules{Copies: 2, Failover: time.Hour},
-			Holders:    []record.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
-		}
-		return nil
-	}))
+	repository := record.Repository{Address: "/backup", KeyFetched: true}
+	group := record.VolumeGroup{
+		ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},
+		GroupRules: record.GroupRules{Copies: 2, Failover: time.Hour},
+		Holders:    []record.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
+	}
+	return errors.Join(c.storeRecord("groups/repository", repository), c.storeRecord("groups/group", group))
+}
+
+// storeRecord writes a key that only the daemons of a real cluster write.
+func (c *cluster) storeRecord(key string, value any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	_, err = c.store.Set(context.Background(), registry.DefaultPrefix+key, string(text), kv.SetOptions{})
+	return err
 }
 
 // await waits until a machine has published the given active state of a unit.

@@ -31,11 +31,12 @@ import (
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
+	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
+	unitmemory "github.com/strakeproject/strake/unit/memory"
 )
 
 // The package comments quote the tests in this file and in library_units_test.go.
@@ -121,10 +122,11 @@ func TestAProgramServesTheNamesOfUnits(t *testing.T) {
 	ok(t, err)
 
 	f := parseUnit(t, "[X-Fleet]\nGlobal=true\n")
-	_, err = reg.Join(ctx, record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("192.0.2.1")}, "1", time.Hour)
+	machine := record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("192.0.2.1")}
+	a, err := agent.New(agent.Config{Registry: reg, Runner: unitmemory.New(), Machine: machine})
 	ok(t, err)
+	background(t, a.Run)
 	ok(t, reg.CreateUnit(ctx, "web.service", f, record.Launched))
-	ok(t, reg.PublishState(ctx, record.UnitState{Unit: "web.service", Machine: "m1", State: unit.State{Hash: f.Hash(), Active: "active"}}, time.Hour))
 	udp, err := net.ListenPacket("udp", "127.0.0.153:53")
 	ok(t, err)
 	tcp, err := net.Listen("tcp", "127.0.0.153:53")

@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -32,7 +33,7 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 	if !p.mayChange(w, r) {
 		return
 	}
-	ctx, reg, action, back := r.Context(), p.cfg.Registry, r.PostFormValue("action"), r.URL.EscapedPath()
+	ctx, reg, action, back := r.Context(), p.cfg.records(), r.PostFormValue("action"), r.URL.EscapedPath()
 	name, user := r.PathValue("unit"), api.CallerOf(ctx)
 	var text string
 	var err error
@@ -59,7 +60,7 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 		p.send(w, http.StatusConflict, view{User: user, Error: "The change failed: " + err.Error()})
 		return
 	}
-	if err := author.Record(ctx, reg, user.Name, name, text+" on the web page"); err != nil {
+	if err := author.Record(ctx, (*recordstore.Registry)(reg), user.Name, name, text+" on the web page"); err != nil {
 		p.cfg.Logger.Warn("failed to record a change", "err", err)
 	}
 	p.cluster.changes.Add(1)
@@ -178,7 +179,7 @@ type diffLine struct{ Class, Text string }
 func (p *Page) diff(r *http.Request, name string, from, to unit.Hash) (lines []diffLine) {
 	var files [2]*unit.File
 	for i, hash := range []unit.Hash{from, to} {
-		f, err := p.cfg.Registry.File(r.Context(), hash)
+		f, err := p.cfg.records().File(r.Context(), hash)
 		if err != nil {
 			return []diffLine{{Text: "A version of the file is not available: " + err.Error()}}
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -93,7 +93,7 @@ func (s *snapshot) placesFor(r *http.Request) (api.LogPlaces, error) {
 	case a != nil:
 		units = s.unitsOf(*a)
 	default: // a machine also has units that are not of the cluster
-		return api.LogPlaces{}, registry.ErrUnitNotFound
+		return api.LogPlaces{}, recordstore.ErrUnitNotFound
 	}
 	p := s.logPlaces(units)
 	isElsewhere := func(l api.UnitLog) bool { return machine != allMachines && l.MachineID != machine }

@@ -31,6 +31,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -66,6 +67,8 @@ type Config struct {
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
 }
+
+func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
 
 // Page is an http.Handler. It is safe for concurrent use.
 type Page struct {

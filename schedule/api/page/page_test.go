@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -22,12 +23,12 @@ func TestEachClientHasOnlyItsLevelOfAccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		defer store.Close()
-		reg := registry.New(store, registry.Config{})
+		reg := recordstore.New(store, recordstore.Config{})
 		file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/confidential\n"))
 		if err := reg.CreateUnit(t.Context(), "db.service", file, record.Launched); err != nil {
 			t.Fatal(err)
 		}
-		p := page.New(page.Config{Registry: reg, Journal: &api.Client{}, Readers: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
+		p := page.New(page.Config{Registry: (*registry.Registry)(reg), Journal: &api.Client{}, Readers: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 		type client struct{ address, cookie, site string }
 		want := func(c client, request string, status int) *httptest.ResponseRecorder {
 			t.Helper()

@@ -129,8 +129,8 @@ func (e *evaluator) evaluate(ctx context.Context, last *snapshot) *snapshot {
 		reading.Go(func() { s.requests = requestCounts{e.cfg.Requests(ctx), time.Now()} })
 	}
 	if s.StoreErr == nil {
-		s.volumes, s.volumesErr = e.cfg.Registry.Volumes(ctx)
-		s.events, s.eventsErr = e.cfg.Registry.Events(ctx, time.Time{})
+		s.volumes, s.volumesErr = e.cfg.records().Volumes(ctx)
+		s.events, s.eventsErr = e.cfg.records().Events(ctx, time.Time{})
 	}
 	reading.Wait()
 	for i, m := range s.Machines {

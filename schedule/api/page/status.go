@@ -66,7 +66,7 @@ type RebootGroup struct {
 // registryStatus is the default of Config.Status.
 func (c Config) registryStatus(ctx context.Context) (s Status) {
 	var err error
-	if s.Overview, err = c.Registry.Overview(ctx); err == nil && c.Reboots != nil {
+	if s.Overview, err = c.records().Overview(ctx); err == nil && c.Reboots != nil {
 		s.Reboots, err = c.Reboots(ctx)
 	}
 	var expected []record.Machine

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -29,14 +30,14 @@ import (
 func oneMachine(t *testing.T) page.Config {
 	store := memory.New()
 	t.Cleanup(func() { store.Close() })
-	reg := registry.New(store, registry.Config{})
+	reg := recordstore.New(store, recordstore.Config{})
 	file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/web\n[X-Fleet]\nMemory=512M\nCPU=250m\n"))
 	_, err := reg.Join(t.Context(), record.Machine{ID: "m1", Facts: map[string]string{"hostname": "attic"}}, "1", time.Hour)
 	err = errors.Join(err, reg.CreateUnit(t.Context(), "web.service", file, record.Launched), reg.Schedule(t.Context(), "web.service", "m1"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return page.Config{Registry: reg, Readers: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
+	return page.Config{Registry: (*registry.Registry)(reg), Readers: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
 }
 
 // wantPage checks that the HTML of the start page has each text.
@@ -56,14 +57,14 @@ func wantPage(t *testing.T, p *page.Page, status int, texts ...string) string {
 func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
-		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
+		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
 		for _, code := range []record.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
 			s.Findings = append(s.Findings, record.Notice{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
 		}
 		return s
 	}
 	for _, kind := range []record.EventKind{record.EventMove, record.EventReboot, record.EventAlert} {
-		if err := cfg.Registry.RecordEvent(t.Context(), record.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
+		if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -75,10 +76,10 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 
 func TestAReaderSeesNoValueOfAFileThatCannotBeLoaded(t *testing.T) {
 	cfg := oneMachine(t)
-	u, err := cfg.Registry.Unit(t.Context(), "web.service")
+	u, err := records(cfg).Unit(t.Context(), "web.service")
 	state := record.UnitState{Unit: u.Name, Machine: "m1", State: unit.State{Hash: u.Hash, Load: "error", Error: "invalid port hunter2"}}
 	failure := record.Event{Kind: record.EventFailure, Unit: u.Name, Text: "web.service cannot be loaded on attic: invalid port hunter2"}
-	if err := errors.Join(err, cfg.Registry.PublishState(t.Context(), state, time.Hour), cfg.Registry.RecordEvent(t.Context(), failure)); err != nil {
+	if err := errors.Join(err, records(cfg).PublishState(t.Context(), state, time.Hour), records(cfg).RecordEvent(t.Context(), failure)); err != nil {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"/", "/units/web.service"} {
@@ -193,7 +194,7 @@ func TestWithoutTheStoreThePageKeepsItsCardsAndClaimsNothing(t *testing.T) {
 
 func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 	cfg := oneMachine(t)
-	if err := cfg.Registry.RecordEvent(t.Context(), record.Event{Kind: record.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
+	if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: record.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
 		t.Fatal(err)
 	}
 	if got := wantPage(t, page.New(cfg), http.StatusOK, "the rollout has failed: log in"); strings.Contains(got, "confidential") {
@@ -204,10 +205,10 @@ func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 	cfg, ctx := oneMachine(t), t.Context()
 	file, _ := unit.Parse([]byte("[Container]\nImage=db\nVolume=rows:/rows\n"))
-	errUnit := cfg.Registry.CreateUnit(ctx, "db.container", file, record.Launched)
-	layout, err := cfg.Registry.Layout(ctx)
-	err = errors.Join(errUnit, err, cfg.Registry.RecordVolumes(ctx, layout, "db.container", "m1"))
-	err = errors.Join(err, cfg.Registry.UpdateVolumeGroup(ctx, "g", func(g *record.VolumeGroup) error {
+	errUnit := records(cfg).CreateUnit(ctx, "db.container", file, record.Launched)
+	layout, err := records(cfg).Layout(ctx)
+	err = errors.Join(errUnit, err, records(cfg).RecordVolumes(ctx, layout, "db.container", "m1"))
+	err = errors.Join(err, records(cfg).UpdateVolumeGroup(ctx, "g", func(g *record.VolumeGroup) error {
 		g.ID, g.Machine, g.Volumes, g.Backup.Time = "g", "m1", []unit.Volume{{Name: "rows"}}, time.Now().Add(-2*time.Hour)
 		g.Holders = []record.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Now().Add(-time.Hour), Behind: true}}
 		g.Epoch = "e"
@@ -223,7 +224,7 @@ func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
-		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
+		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
 		s.Applications = []api.Application{{
 			Name:     "a/<b>",
 			Units:    []string{"web.service"},
@@ -240,3 +241,5 @@ func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
 		t.Errorf("got\n%s\nand\n%s", got, w.Body)
 	}
 }
+
+func records(cfg page.Config) *recordstore.Registry { return (*recordstore.Registry)(cfg.Registry) }

@@ -10,7 +10,6 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -22,7 +21,7 @@ func Example() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	reg := registry.New(store, registry.Config{})
-	if _, err := reg.Join(ctx, record.Machine{ID: "m1"}, "first", time.Minute); err != nil {
+	if _, err := reg.Join(ctx, registry.Machine{ID: "m1"}, "first", time.Minute); err != nil {
 		fmt.Println(err)
 	}
 	for name, text := range map[string]string{"a.service": "[Service]\n", "b.service": "[X-Fleet]\nMachineMetadata=disk=ssd\n"} {
@@ -30,7 +29,7 @@ func Example() {
 		if err != nil {
 			fmt.Println(err)
 		}
-		if err := reg.CreateUnit(ctx, name, file, record.Launched); err != nil {
+		if err := reg.CreateUnit(ctx, name, file, registry.Launched); err != nil {
 			fmt.Println(err)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // settingsSecret has the Stored settings as JSON, from level.SafeDefaults on.
@@ -31,7 +31,7 @@ type Stored struct {
 }
 
 // Read returns nil if the cluster has no setting, or a damaged one.
-func Read(ctx context.Context, reg *registry.Registry) (*Stored, error) {
+func Read(ctx context.Context, reg *recordstore.Registry) (*Stored, error) {
 	if exists, err := reg.HasSecret(ctx, settingsSecret); !exists {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func Read(ctx context.Context, reg *registry.Registry) (*Stored, error) {
 }
 
 // Write replaces the setting of a cluster. nil deletes it.
-func Write(ctx context.Context, reg *registry.Registry, s *Stored) error {
+func Write(ctx context.Context, reg *recordstore.Registry, s *Stored) error {
 	if s == nil {
 		return reg.RemoveSecret(ctx, settingsSecret)
 	}

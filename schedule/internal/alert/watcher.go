@@ -19,8 +19,8 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Capability marks the registration of a machine that has a receiver in Config.Own.
@@ -48,7 +48,7 @@ type Config struct {
 	// Own is the configuration of this machine. It may be empty.
 	Own                    Settings
 	MachineID, MachineName string
-	Registry               *registry.Registry
+	Registry               *recordstore.Registry
 	// Level returns the cluster level.
 	Level func() int
 	// SettingsFile keeps the setting of the cluster, encrypted with SecretKey.

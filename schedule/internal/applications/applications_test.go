@@ -12,22 +12,22 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // estate is a cluster without agents. Each of its machines m1, m2, ... is a healthy member, and has 4G.
 type estate struct {
 	testing.TB
-	reg  *registry.Registry
+	reg  *recordstore.Registry
 	view applications.View
 }
 
 func newEstate(t testing.TB, machines int) *estate {
 	store := memory.New()
 	t.Cleanup(func() { store.Close() })
-	e := &estate{TB: t, reg: registry.New(store, registry.Config{})}
+	e := &estate{TB: t, reg: recordstore.New(store, recordstore.Config{})}
 	for i := range machines {
 		name := fmt.Sprint("m", i+1)
 		_, err := e.reg.Join(t.Context(), record.Machine{

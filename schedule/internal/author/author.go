@@ -11,15 +11,15 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // recordTimeout limits the wait for the store.
 const recordTimeout = 5 * time.Second
 
 // Record adds "NAME has TEXT" to the history, also if ctx has ended: the change is made. The unit may be "".
-func Record(ctx context.Context, reg *registry.Registry, name, unit, text string) error {
+func Record(ctx context.Context, reg *recordstore.Registry, name, unit, text string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 	defer cancel()
 	return reg.RecordEvent(ctx, record.Event{Kind: record.EventChange, Author: name, Unit: unit, Text: name + " has " + text})

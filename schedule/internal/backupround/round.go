@@ -18,9 +18,9 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const pollInterval = time.Second / 2
@@ -37,7 +37,7 @@ type Progress struct {
 }
 
 // Start begins a round, and returns its number.
-func Start(ctx context.Context, reg *registry.Registry) (round int, _ error) {
+func Start(ctx context.Context, reg *recordstore.Registry) (round int, _ error) {
 	var asked record.Repository
 	err := reg.UpdateRepository(ctx, func(r *record.Repository) {
 		if r.IsOn() {
@@ -52,7 +52,7 @@ func Start(ctx context.Context, reg *registry.Registry) (round int, _ error) {
 }
 
 // Read returns the state of a round. The results of later rounds count, too.
-func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _ error) {
+func Read(ctx context.Context, reg *recordstore.Registry, round int) (p Progress, _ error) {
 	l, err := reg.Layout(ctx)
 	if err != nil {
 		return p, err
@@ -78,7 +78,7 @@ func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _
 }
 
 // addInPlace adds the volumes outside the pool.
-func (p *Progress) addInPlace(ctx context.Context, reg *registry.Registry, l *layout.Layout, round int) error {
+func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l *layout.Layout, round int) error {
 	machines, errMachines := reg.Machines(ctx)
 	clusterLevel, errLevel := reg.Level(ctx)
 	if err := cmp.Or(errMachines, errLevel); err != nil {

@@ -17,11 +17,11 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const (
@@ -49,7 +49,7 @@ type Repository interface {
 }
 
 // ReadSettings returns all that restic needs for the repository of a cluster.
-func ReadSettings(ctx context.Context, reg *registry.Registry) (settings restic.Repository, _ error) {
+func ReadSettings(ctx context.Context, reg *recordstore.Registry) (settings restic.Repository, _ error) {
 	text, err := reg.Secret(ctx, SecretName)
 	if err != nil {
 		return settings, err
@@ -70,7 +70,7 @@ func (k *Keeper) repository(ctx context.Context) (Repository, record.Repository,
 }
 
 // saverOf returns the machine that backs up a group. A holder spares the source that work.
-func saverOf(cache *registry.Cache, g record.VolumeGroup) string {
+func saverOf(cache *recordstore.Cache, g record.VolumeGroup) string {
 	for _, h := range g.Holders {
 		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[record.ResticFact] != "" {
 			return h.Machine

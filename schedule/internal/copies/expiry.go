@@ -10,9 +10,9 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // timekeepers is the number of machines that look after the age of all points. The machine of a point may be lost,
@@ -35,7 +35,7 @@ func (k *Keeper) endPoints(ctx context.Context, g record.VolumeGroup) error {
 		return nil
 	}
 	now, err := k.Registry.AgreedTime(ctx)
-	if errors.Is(err, registry.ErrClocksDiffer) { // the status names the clock
+	if errors.Is(err, recordstore.ErrClocksDiffer) { // the status names the clock
 		return nil
 	}
 	if err != nil {

@@ -42,9 +42,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -88,7 +88,7 @@ type Disk interface {
 
 // Config configures a Keeper. All fields but Interval and Logger are required.
 type Config struct {
-	Registry *registry.Registry
+	Registry *recordstore.Registry
 	Machine  record.Machine
 	Runner   unit.Runner
 	Disk     Disk
@@ -107,8 +107,8 @@ type Config struct {
 type Keeper struct {
 	Config
 	self  string
-	cache atomic.Pointer[registry.Cache] // set by Run
-	turn  chan struct{}                  // has an element while restic makes a backup
+	cache atomic.Pointer[recordstore.Cache] // set by Run
+	turn  chan struct{}                     // has an element while restic makes a backup
 	// testTurn has an element while a backup is tested. The backups of other groups go on meanwhile.
 	testTurn chan struct{}
 	// placeTurns has an element for each backup in place and each test of one. A huge folder must not delay all others.
@@ -148,7 +148,7 @@ type job func(context.Context, record.VolumeGroup) error
 
 // Run does the jobs of this machine until ctx ends.
 func (k *Keeper) Run(ctx context.Context, store Store) error {
-	cache, err := k.Registry.Follow(ctx, registry.Scope{States: true})
+	cache, err := k.Registry.Follow(ctx, recordstore.Scope{States: true})
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 		for _, w := range before {
 			w.end()
 		}
-		for c := (registry.Changes{}); !c.Volumes && !c.Moves && c.Machines == nil; c = cache.TakeChanges() {
+		for c := (recordstore.Changes{}); !c.Volumes && !c.Moves && c.Machines == nil; c = cache.TakeChanges() {
 			select {
 			case <-ctx.Done():
 				return nil
@@ -189,7 +189,7 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 }
 
 // eachJob is the table of all jobs.
-func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name string, _ record.VolumeGroup, _ job)) {
+func (k *Keeper) eachJob(cache *recordstore.Cache, store Store, add func(name string, _ record.VolumeGroup, _ job)) {
 	add("search", record.VolumeGroup{}, k.findStrays)
 	add("cleanup after a restore", record.VolumeGroup{}, k.discards())
 	groups := cache.VolumeGroups()

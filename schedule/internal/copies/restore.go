@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -216,14 +216,14 @@ func (k *Keeper) fence(ctx context.Context, m record.Move, progress func(record.
 	if g.Failover == 0 {
 		return k.checkSourceIsOff(ctx, g)
 	}
-	var leases []*registry.UnitLease
+	var leases []*recordstore.UnitLease
 	for _, name := range g.Units {
 		leases = append(leases, k.Registry.UnitLease(name, k.Machine))
 	}
 	return wait.Until(ctx, func() error {
 		for i, l := range leases {
 			err := l.Keep(ctx, unit.MinLease)
-			held, isHeld := errors.AsType[*registry.LeaseHeldError](err)
+			held, isHeld := errors.AsType[*recordstore.LeaseHeldError](err)
 			switch {
 			case isHeld && held.MachineID == m.From:
 				progress(record.MoveProgress{Step: "waiting until the old machine loses the lease of " + g.Units[i]})

@@ -17,9 +17,9 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // patience is the time for which an error may last. A move, or an election in the store, causes short ones.
@@ -30,7 +30,7 @@ var ErrFewerCopies = errors.New("too few copies would remain")
 
 // Copies looks after the volume groups of one machine. One goroutine uses it.
 type Copies struct {
-	Registry *registry.Registry
+	Registry *recordstore.Registry
 	// Machine is the ID of the machine that leaves.
 	Machine string
 	// AllowFewer accepts as many copies as the other machines can hold.

@@ -11,9 +11,9 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,7 +28,7 @@ type cluster struct {
 func newCluster(t *testing.T, machines ...string) cluster {
 	store := memory.New()
 	t.Cleanup(func() { store.Close() })
-	c := cluster{t, &leaving.Copies{Registry: registry.New(store, registry.Config{}), Machine: "m1"}}
+	c := cluster{t, &leaving.Copies{Registry: recordstore.New(store, recordstore.Config{}), Machine: "m1"}}
 	for _, id := range machines {
 		m := record.Machine{ID: id, Facts: map[string]string{"hostname": id, record.PoolFact: "yes"}}
 		_, err := c.Registry.Join(t.Context(), m, id, 24*time.Hour)

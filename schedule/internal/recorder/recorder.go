@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 
 // Recorder is a queue of events. Add is safe for concurrent use.
 type Recorder struct {
-	reg  *registry.Registry
+	reg  *recordstore.Registry
 	log  *slog.Logger
 	wake chan struct{} // capacity 1
 
@@ -33,7 +33,7 @@ type Recorder struct {
 }
 
 // New returns a Recorder. It keeps the events until Run writes them.
-func New(reg *registry.Registry, log *slog.Logger) *Recorder {
+func New(reg *recordstore.Registry, log *slog.Logger) *Recorder {
 	return &Recorder{reg: reg, log: log, wake: make(chan struct{}, 1)}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/session"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -39,11 +40,11 @@ func (h host) Exec(ctx context.Context, machine, name string, e api.Exec) (int, 
 }
 
 // connect returns the client of a server that relays to the machine.
-func connect(t *testing.T) (*api.Client, *registry.Registry) {
+func connect(t *testing.T) (*api.Client, *recordstore.Registry) {
 	t.Parallel()
 	store := memory.New()
 	t.Cleanup(func() { store.Close() })
-	reg := registry.New(store, registry.Config{})
+	reg := recordstore.New(store, recordstore.Config{})
 	file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n"))
 	if err := reg.CreateUnit(t.Context(), "a.service", file, record.Inactive); err != nil {
 		t.Fatal(err)
@@ -51,7 +52,7 @@ func connect(t *testing.T) (*api.Client, *registry.Registry) {
 	var next api.Executor = host{}
 	for _, at := range [][2]string{{"tcp", "127.0.0.1:0"}, {"unix", filepath.Join(t.TempDir(), "s")}} {
 		l, errListen := net.Listen(at[0], at[1])
-		server, errServer := api.NewServer(api.ServerConfig{Registry: reg, Executor: next})
+		server, errServer := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(reg), Executor: next})
 		if err := errors.Join(errListen, errServer); err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +99,7 @@ func TestStreamsAndStatus(t *testing.T) {
 	if status, err := client.Exec(t.Context(), "m1", "a.service", api.Exec{Command: shell("kill -9 $$"), Stdin: bytes.NewReader(input)}); status != 137 || err != nil {
 		t.Errorf("a killed command that reads nothing gives %d, %v", status, err)
 	}
-	if _, err := client.Exec(t.Context(), "m1", "b.service", api.Exec{Command: shell("true")}); !errors.Is(err, registry.ErrUnitNotFound) {
+	if _, err := client.Exec(t.Context(), "m1", "b.service", api.Exec{Command: shell("true")}); !errors.Is(err, recordstore.ErrUnitNotFound) {
 		t.Errorf("a missing unit gives %v", err)
 	}
 }

@@ -28,8 +28,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -41,7 +41,7 @@ const silenceLimit = 5 * time.Minute
 
 // Copier is both ends of a transfer on one machine. It implements agent.Copier.
 type Copier struct {
-	reg       *registry.Registry
+	reg       *recordstore.Registry
 	runner    unit.Runner
 	machine   string
 	transport http.RoundTripper
@@ -49,7 +49,7 @@ type Copier struct {
 }
 
 // New returns the Copier of a machine.
-func New(reg *registry.Registry, runner unit.Runner, machineID string, transport http.RoundTripper) *Copier {
+func New(reg *recordstore.Registry, runner unit.Runner, machineID string, transport http.RoundTripper) *Copier {
 	return &Copier{reg, runner, machineID, transport, make(chan struct{}, 1)}
 }
 
@@ -172,7 +172,7 @@ func (c *Copier) get(ctx context.Context, m record.Move, volume int, part string
 }
 
 // Get sends a query to Path on a machine. It ends the request if that sends nothing for the time limit.
-func Get(ctx context.Context, reg *registry.Registry, transport http.RoundTripper, machine, query string, limit time.Duration, read func(io.Reader, *http.Response) error) error {
+func Get(ctx context.Context, reg *recordstore.Registry, transport http.RoundTripper, machine, query string, limit time.Duration, read func(io.Reader, *http.Response) error) error {
 	machines, err := reg.Machines(ctx)
 	if err != nil {
 		return err

@@ -17,9 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -82,7 +82,7 @@ func TestACopyLeavesTheReserveOfItsDisk(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			ctx, store, from, to := t.Context(), memory.New(), smallDisk(t, ""), smallDisk(t, c.disk)
 			defer store.Close()
-			reg := registry.New(store, registry.Config{})
+			reg := recordstore.New(store, recordstore.Config{})
 			m := record.Move{Cause: record.MoveVolume, From: "m1", To: "m2", Batch: "b", Phase: c.phase, Volumes: []unit.Volume{{Name: "rows"}}}
 			_, err := reg.Join(ctx, record.Machine{ID: "m1", Endpoint: "https://m1"}, "1", time.Hour)
 			err = errors.Join(err, reg.AddMove(ctx, m), os.Mkdir(from+"/rows", 0o700))

@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/applications"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -26,7 +27,7 @@ const shopURL = "https://shop.example.com"
 func TestEachApplicationHasARowAndAPage(t *testing.T) {
 	b, c := openBrowser(t), newShops(t)
 	p := page.New(page.Config{
-		Registry: c.reg, Status: c.status, Usage: c.usage, Requests: c.requests, Journal: c,
+		Registry: (*registry.Registry)(c.reg), Status: c.status, Usage: c.usage, Requests: c.requests, Journal: c,
 		Readers: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 	})
 	server := serve(t, p)
@@ -58,7 +59,7 @@ func TestEachApplicationHasARowAndAPage(t *testing.T) {
 	b.click("shop")
 
 	c.isBroken.Store(true)
-	must(0, c.reg.UpdateVolumeGroup(t.Context(), "g", func(g *registry.VolumeGroup) error {
+	must(0, c.reg.UpdateVolumeGroup(t.Context(), "g", func(g *record.VolumeGroup) error {
 		g.Holders[0].Behind = true
 		g.Holders[0].Time = time.Now().Add(-40 * time.Minute)
 		return nil
@@ -94,7 +95,7 @@ func newShops(t *testing.T) *shops {
 		must(0, c.reg.SetApplication(ctx, name, application))
 		hash := must(c.reg.Unit(ctx, name)).Hash.String()
 		for _, m := range c.machines {
-			must(0, c.reg.SetSupply(ctx, name, m.ID, registry.Supply{Hash: hash}))
+			must(0, c.reg.SetSupply(ctx, name, m.ID, record.Supply{Hash: hash}))
 		}
 	}
 	add("shop", "db.container", "cellar", "docker.io/library/postgres:17",
@@ -102,23 +103,23 @@ func newShops(t *testing.T) *shops {
 	add("shop", "web.container", "cellar", "registry.example.com/shop:42", "Memory=512M\nHost=shop.example.com\n[Container]\nPublishPort=8080:80")
 	add("wiki", "wiki.container", "attic", "registry.example.com/wiki:3", "Host=wiki.example.com\n[Container]\nPublishPort=8081:80")
 	add("photos", "photos.container", "garage", "registry.example.com/photos:1", "[Container]\nVolume=pictures:/data\nPublishPort=2342:80")
-	must(0, c.reg.CreateUnit(ctx, "ingress.service", service("ExecStart=/bin/true\n[X-Strake]\nCommand=https\n[X-Fleet]\nGlobal=yes"), registry.Launched))
+	must(0, c.reg.CreateUnit(ctx, "ingress.service", service("ExecStart=/bin/true\n[X-Strake]\nCommand=https\n[X-Fleet]\nGlobal=yes"), record.Launched))
 	for _, m := range c.machines {
 		c.publish("ingress.service", m.Name, unit.State{Active: "active", Sub: "running"})
 		c.units[m.ID] = append(c.units[m.ID], "ingress.service")
 	}
-	must(0, c.reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} }))
-	must(0, c.reg.UpdateVolumeGroup(ctx, "g", func(g *registry.VolumeGroup) error {
+	must(0, c.reg.UpdateRepository(ctx, func(r *record.Repository) { *r = record.Repository{Address: "/backup", KeyFetched: true} }))
+	must(0, c.reg.UpdateVolumeGroup(ctx, "g", func(g *record.VolumeGroup) error {
 		saved := c.begin.Add(-12 * time.Minute)
-		*g = registry.VolumeGroup{
+		*g = record.VolumeGroup{
 			ID: "g", Machine: c.id("cellar"), Epoch: "e", Volumes: []unit.Volume{{Name: "rows"}},
-			GroupRules: registry.GroupRules{Units: []string{"db.container"}, Copies: 2, Failover: time.Minute},
-			Holders:    []registry.Holder{{Machine: c.id("attic"), Snapshot: "g/snap-e-1-1", Time: c.begin}},
-			Backup:     registry.Backup{Time: saved, Data: saved, Tested: saved, Lacks: saved},
+			GroupRules: record.GroupRules{Units: []string{"db.container"}, Copies: 2, Failover: time.Minute},
+			Holders:    []record.Holder{{Machine: c.id("attic"), Snapshot: "g/snap-e-1-1", Time: c.begin}},
+			Backup:     record.Backup{Time: saved, Data: saved, Tested: saved, Lacks: saved},
 		}
 		return nil
 	}))
-	must(0, c.reg.RecordEvent(ctx, registry.Event{Time: c.begin.Add(-20 * time.Minute), Unit: "web.container", Text: "the rollout of web.container is complete"}))
+	must(0, c.reg.RecordEvent(ctx, record.Event{Time: c.begin.Add(-20 * time.Minute), Unit: "web.container", Text: "the rollout of web.container is complete"}))
 	return c
 }
 
@@ -131,12 +132,12 @@ func (c *shops) status(ctx context.Context) page.Status {
 		{Frontend: "https://wiki.example.com", Owner: "wiki", Holder: "ingress.service", Certificate: certificate, Backends: []string{"wiki.container on attic:8081"}, OK: true},
 	}
 	if isBroken {
-		s.Findings = append(s.Findings, registry.Notice{
+		s.Findings = append(s.Findings, record.Notice{
 			Code: "site-failing", Subject: shopURL, Problem: true,
 			Text: shopURL + " answers nearly all requests with an error", Advice: "See: fleetctl journal web.container",
 		})
 	}
-	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n registry.Notice) bool { return n.Code != "copy-behind" })...)
+	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n record.Notice) bool { return n.Code != "copy-behind" })...)
 	view := applications.View{Overview: s.Overview}
 	view.Volumes, _ = c.reg.Volumes(ctx) // it fails only if the browser has left
 	for _, n := range s.Findings {

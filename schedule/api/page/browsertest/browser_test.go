@@ -26,6 +26,8 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/process"
@@ -36,8 +38,8 @@ var screenshots = flag.String("screenshots", "", "directory for pictures of the 
 func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 	b, c := openBrowser(t), startCluster(t, "cellar", "attic")
 	p := page.New(page.Config{
-		Registry: c.reg, Journal: c, Readers: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
-		Expected: func() []registry.Machine { return c.machines },
+		Registry: (*registry.Registry)(c.reg), Journal: c, Readers: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+		Expected: func() []record.Machine { return c.machines },
 		Reboots: func(context.Context) ([]page.RebootGroup, error) {
 			return []page.RebootGroup{{Slots: 1, Holders: []string{c.machines[1].ID}}}, nil
 		},
@@ -239,27 +241,29 @@ const findFlaws = `(width, dark) => {
 // cluster runs units as processes.
 type cluster struct {
 	*testing.T
-	reg      *registry.Registry
-	machines []registry.Machine
+	reg      *recordstore.Registry
+	machines []record.Machine
 	agents   []*agent.Agent
 	runners  map[string]unit.Runner // by machine ID
 }
 
 func startCluster(t *testing.T, names ...string) *cluster {
-	c, ctx := &cluster{T: t, reg: registry.New(memory.New(), registry.Config{}), runners: map[string]unit.Runner{}}, t.Context()
+	c, ctx := &cluster{T: t, reg: recordstore.New(memory.New(), recordstore.Config{}), runners: map[string]unit.Runner{}}, t.Context()
 	var running sync.WaitGroup
 	for i, name := range names {
-		m := registry.Machine{
+		m := record.Machine{
 			ID: strings.Repeat(fmt.Sprint(i+1), 32), PublicIP: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}),
 			Facts: map[string]string{"hostname": name}, Metadata: map[string]string{"disk": "ssd"},
 		}
 		runner := must(process.Open(ctx, process.Config{}))
 		t.Cleanup(func() { runner.Close(context.Background()) })
-		a := must(agent.New(agent.Config{Registry: c.reg, Runner: runner, Machine: m}))
+		a := must(agent.New(agent.Config{Registry: (*registry.Registry)(c.reg), Runner: runner, Machine: m}))
 		running.Go(func() { _ = a.Run(ctx) })
 		c.machines, c.agents, c.runners[m.ID] = append(c.machines, m), append(c.agents, a), runner
 	}
-	running.Go(func() { _ = must(engine.New(engine.Config{Registry: c.reg, MachineID: "engine"})).Run(ctx) })
+	running.Go(func() {
+		_ = must(engine.New(engine.Config{Registry: (*registry.Registry)(c.reg), MachineID: "engine"})).Run(ctx)
+	})
 	t.Cleanup(running.Wait)
 	return c
 }
@@ -267,7 +271,7 @@ func startCluster(t *testing.T, names ...string) *cluster {
 func service(text string) *unit.File { return must(unit.Parse([]byte("[Service]\n" + text))) }
 
 func (c *cluster) start(name, text string) {
-	must(0, c.reg.CreateUnit(c.Context(), name, service(text), registry.Launched))
+	must(0, c.reg.CreateUnit(c.Context(), name, service(text), record.Launched))
 }
 
 func (c *cluster) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -25,7 +27,7 @@ import (
 func TestThePageShowsSmallAndLargeClustersAtAGlance(t *testing.T) {
 	b := openBrowser(t)
 	visit := func(c *model) {
-		p := page.New(page.Config{Registry: c.reg, Status: c.status, Usage: c.usage})
+		p := page.New(page.Config{Registry: (*registry.Registry)(c.reg), Status: c.status, Usage: c.usage})
 		b.do(chromedp.Navigate(serve(t, p).URL + "/login#" + p.NewCode()))
 		b.click("Log in")
 	}
@@ -96,7 +98,7 @@ func TestThePageShowsSmallAndLargeClustersAtAGlance(t *testing.T) {
 // model is a cluster without agents, whose states and figures the test makes up.
 type model struct {
 	*testing.T
-	reg       *registry.Registry
+	reg       *recordstore.Registry
 	machines  []page.Machine
 	units     map[string][]string // by machine ID
 	lost      atomic.Value        // the ID of a machine
@@ -104,14 +106,14 @@ type model struct {
 }
 
 func newModel(t *testing.T, names ...string) *model {
-	c := &model{T: t, reg: registry.New(memory.New(), registry.Config{}), units: map[string][]string{}}
+	c := &model{T: t, reg: recordstore.New(memory.New(), recordstore.Config{}), units: map[string][]string{}}
 	for i, name := range names {
 		m := page.Machine{ID: fmt.Sprint("id", i), Name: name, Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), State: "up", Role: "spare", Version: "0.2.0"}
 		if i < 3 {
 			m.Role = "member"
 		}
 		facts := map[string]string{"hostname": name, "podman": "5.4.2", "btrfs": "yes", "services": "yes"}
-		must(c.reg.Join(t.Context(), registry.Machine{ID: m.ID, PublicIP: m.Addr, Facts: facts}, "1", time.Hour))
+		must(c.reg.Join(t.Context(), record.Machine{ID: m.ID, PublicIP: m.Addr, Facts: facts}, "1", time.Hour))
 		c.machines = append(c.machines, m)
 	}
 	return c
@@ -126,7 +128,7 @@ func (c *model) place(name, machine, options string) {
 	if unit.Name(name).IsQuadlet() {
 		file = must(unit.Parse([]byte("[Container]\nImage=example\n[X-Fleet]\n" + options)))
 	}
-	must(0, c.reg.CreateUnit(c.Context(), name, file, registry.Launched))
+	must(0, c.reg.CreateUnit(c.Context(), name, file, record.Launched))
 	must(0, c.reg.Schedule(c.Context(), name, c.id(machine)))
 	if u := must(c.reg.Unit(c.Context(), name)); len(u.File.Values("Container", "Volume")) > 0 {
 		must(0, c.reg.RecordVolumes(c.Context(), must(c.reg.Layout(c.Context())), name, c.id(machine)))
@@ -141,13 +143,13 @@ func (c *model) fail(name, machine string) {
 
 func (c *model) publish(name, machine string, s unit.State) {
 	s.Name, s.Hash, s.Load = name, must(c.reg.Unit(c.Context(), name)).Hash, "loaded"
-	state := registry.UnitState{Unit: name, Machine: c.id(machine), State: s, Health: "healthy", Run: registry.Run{Known: true, Started: true}}
+	state := record.UnitState{Unit: name, Machine: c.id(machine), State: s, Health: "healthy", Run: record.Run{Known: true, Started: true}}
 	state.Run.Images = "example@sha256:5a1f09c2e7b4" + strings.Repeat("0", 52)
 	must(0, c.reg.PublishState(c.Context(), state, time.Hour))
 }
 
 func (c *model) record(age time.Duration, isProblem bool, text string) {
-	must(0, c.reg.RecordEvent(c.Context(), registry.Event{Time: time.Now().Add(-age), Text: text, Problem: isProblem}))
+	must(0, c.reg.RecordEvent(c.Context(), record.Event{Time: time.Now().Add(-age), Text: text, Problem: isProblem}))
 }
 
 func (c *model) lose(name string) {
@@ -169,7 +171,7 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 			if m.State, m.Down = "unreachable", true; m.Role == "member" {
 				m.Role = "member (down)"
 			}
-			s.Findings = append(s.Findings, registry.Notice{Text: m.Name + " does not respond: timeout", Advice: "Check its power and its network.", Problem: true})
+			s.Findings = append(s.Findings, record.Notice{Text: m.Name + " does not respond: timeout", Advice: "Check its power and its network.", Problem: true})
 		}
 		if s.StoreErr != nil {
 			m.Role = "-"
@@ -177,7 +179,7 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 	}
 	for _, u := range s.Overview.Units {
 		if u.Problem != "" {
-			s.Findings = append(s.Findings, registry.Notice{Text: u.Name + ": " + u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
+			s.Findings = append(s.Findings, record.Notice{Text: u.Name + ": " + u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
 		}
 	}
 	return s

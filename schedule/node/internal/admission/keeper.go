@@ -20,14 +20,14 @@ import (
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Config connects Run with its machine. All fields are required.
 type Config struct {
 	Machine  string // ID
-	Registry *registry.Registry
+	Registry *recordstore.Registry
 	// File keeps the policy for a start without a quorum.
 	File string
 	// Works is called each time that the rules are in place.
@@ -114,9 +114,9 @@ func Run(ctx context.Context, cfg Config) error {
 
 // follow sends a policy after each change of a unit, until ctx ends.
 func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
-	var cache *registry.Cache
+	var cache *recordstore.Cache
 	err := wait.Until(ctx, func() (err error) {
-		cache, err = cfg.Registry.Follow(ctx, registry.Scope{States: true})
+		cache, err = cfg.Registry.Follow(ctx, recordstore.Scope{States: true})
 		return err
 	})
 	if err != nil {

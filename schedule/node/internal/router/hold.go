@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // updateHolds decides which sites are held. It returns the time after which the caller must repeat it, or 0.
-func (h *https) updateHolds(ctx context.Context, t traffic.Table, cache *registry.Cache) time.Duration {
+func (h *https) updateHolds(ctx context.Context, t traffic.Table, cache *recordstore.Cache) time.Duration {
 	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
 	var unconfirmed []rootOfSite
 	for _, site := range h.holds.Unconfirmed() {

@@ -19,8 +19,8 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,7 +28,7 @@ import (
 const ordersKey = "/_cluster/acme"
 
 // IssuerConfig returns the configuration for ordering certificates, and for reading their state.
-func (h ACME) IssuerConfig(reg *registry.Registry, store kv.Store, log *slog.Logger) ingress.IssuerConfig {
+func (h ACME) IssuerConfig(reg *recordstore.Registry, store kv.Store, log *slog.Logger) ingress.IssuerConfig {
 	cfg := ingress.IssuerConfig{Directory: h.Directory, Email: h.Email, Secrets: secrets{reg}, Store: store, Key: ordersKey, Logger: log}
 	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(h.Roots)) {
 		cfg.HTTPClient = &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
@@ -69,7 +69,7 @@ func newHTTPS(cfg Config) *https {
 }
 
 // set passes on a new table, and reports whether the wanted state has changed.
-func (h *https) set(t traffic.Table, cache *registry.Cache) (isChanged bool) {
+func (h *https) set(t traffic.Table, cache *recordstore.Cache) (isChanged bool) {
 	next := h.stateOf(t, cache)
 	last := h.wanted.Swap(next)
 	if reflect.DeepEqual(last, next) {
@@ -83,7 +83,7 @@ func (h *https) set(t traffic.Table, cache *registry.Cache) (isChanged bool) {
 }
 
 // stateOf returns nil while HTTPS is off.
-func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
+func (h *https) stateOf(t traffic.Table, cache *recordstore.Cache) *httpsState {
 	u, _ := cache.Unit(ProxyUnit)
 	inFile := ReadACME(u)
 	if inFile == nil {
@@ -130,7 +130,7 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 
 // serviceAddr returns the address at which the agent checks the proxy. While the machine is not registered,
 // the last one stays.
-func (h *https) serviceAddr(cache *registry.Cache) (addr netip.Addr) {
+func (h *https) serviceAddr(cache *recordstore.Cache) (addr netip.Addr) {
 	if last := h.wanted.Load(); last != nil {
 		addr = last.privateAddress
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -26,7 +26,7 @@ type privateAddresses struct {
 }
 
 // update reads the states of the units that have changed.
-func (p *privateAddresses) update(cache *registry.Cache, changed []string, self string) {
+func (p *privateAddresses) update(cache *recordstore.Cache, changed []string, self string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.byUnit == nil {

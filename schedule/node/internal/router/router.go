@@ -28,10 +28,10 @@ import (
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -43,7 +43,7 @@ const tableFile = servicesDir + "/table.json"
 // Config connects a Router with its machine. All fields are required.
 type Config struct {
 	Self     trust.Machine
-	Registry *registry.Registry
+	Registry *recordstore.Registry
 	Store    kv.Store
 	// StoreErr returns nil while this machine reaches the store. It does not wait.
 	StoreErr func() error
@@ -160,8 +160,11 @@ func (r *Router) readTable() error {
 
 // follow derives the table from the registry until ctx ends.
 func (r *Router) follow(ctx context.Context) {
-	var cache *registry.Cache
-	if wait.Until(ctx, func() (err error) { cache, err = r.cfg.Registry.Follow(ctx, registry.Scope{States: true}); return err }) != nil {
+	var cache *recordstore.Cache
+	if wait.Until(ctx, func() (err error) {
+		cache, err = r.cfg.Registry.Follow(ctx, recordstore.Scope{States: true})
+		return err
+	}) != nil {
 		return
 	}
 	defer cache.Close()

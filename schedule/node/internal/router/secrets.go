@@ -15,12 +15,12 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // secrets implements ingress.Secrets and ingress.SecretLister. It reads in parallel, because the store may be far away.
-type secrets struct{ *registry.Registry }
+type secrets struct{ *recordstore.Registry }
 
 func (s secrets) Get(ctx context.Context, name string) ([]byte, error) {
 	var exists bool
@@ -88,7 +88,7 @@ type proxySecrets struct {
 	settings     *Settings // see ReadSettings
 }
 
-func newKeyring(reg *registry.Registry) *keyring {
+func newKeyring(reg *recordstore.Registry) *keyring {
 	return &keyring{secrets: secrets{reg}, changed: make(chan struct{}, 1)}
 }
 

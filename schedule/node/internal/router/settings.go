@@ -16,7 +16,7 @@ import (
 	"net/url"
 
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
 // SettingsSecret has the Settings from SettingsLevel on, as JSON. It wins over the file of ProxyUnit, which had
@@ -71,7 +71,7 @@ func (s Settings) JSON() []byte {
 func (s Settings) Hash() string { return fmt.Sprintf("%.8x", sha256.Sum256(s.JSON())) }
 
 // ReadSettings returns nil if SettingsSecret is missing or invalid. The proxies report that.
-func ReadSettings(ctx context.Context, reg *registry.Registry) (*Settings, error) {
+func ReadSettings(ctx context.Context, reg *recordstore.Registry) (*Settings, error) {
 	text, err := secrets{reg}.Get(ctx, SettingsSecret)
 	if err != nil && !isDamaged(err) && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -22,7 +22,7 @@ func TestNoMachineTriesAProxyThatMayBeOfAnEarlierRelease(t *testing.T) {
 	for level, want := range map[fixedLevel]string{5: "[]", 6: "[{192.0.2.2:443 m2}]"} {
 		r := New(Config{
 			Self:     trust.Machine{ID: "m1"},
-			Registry: registry.New(nil, registry.Config{Level: level}),
+			Registry: recordstore.New(nil, recordstore.Config{Level: level}),
 			Machine:  func(id string) trust.Machine { return trust.Machine{ID: id, Addr: netip.MustParseAddr("192.0.2.2")} },
 		})
 		r.https.wanted.Store(new(httpsState))

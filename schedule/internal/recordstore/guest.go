@@ -1,0 +1,45 @@
+package recordstore
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// guestValue is the value of a guest's key.
+type guestValue struct {
+	Machine string `json:"machineID"`
+	Hash    string `json:"hash"`
+}
+
+// decodeGuest returns nil if the value is missing or invalid.
+func decodeGuest(n *kv.Node) *record.Guest {
+	var v guestValue
+	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || v.Machine == "" {
+		return nil
+	}
+	h, err := unit.ParseHash(v.Hash)
+	if err != nil {
+		return nil
+	}
+	return &record.Guest{Machine: v.Machine, Hash: h}
+}
+
+// SetGuest starts the second copy of a unit. The file must already be in the registry.
+func (r *Registry) SetGuest(ctx context.Context, name string, g record.Guest) error {
+	if err := checkKey(name, g.Machine); err != nil {
+		return err
+	}
+	return r.setBeside(ctx, name, encode(guestValue{g.Machine, g.Hash.String()}), guestKey)
+}
+
+// ClearGuest removes the second copy of a unit. It keeps running if the unit is now scheduled to its machine.
+func (r *Registry) ClearGuest(ctx context.Context, name string) error {
+	if err := checkSegment("unit name", name); err != nil {
+		return err
+	}
+	return r.delete(ctx, r.keys.key(unitsDir, name, guestKey), kv.DeleteOptions{})
+}

@@ -1,0 +1,54 @@
+package recordstore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Leveler knows the level of a cluster, see [kv.MaxLevel]. A trust.Identity is one.
+type Leveler interface{ Level() int }
+
+// Level returns the level of the cluster, see Config.Level.
+func (r *Registry) Level(ctx context.Context) (int, error) {
+	if r.level != nil {
+		return r.level.Level(), nil
+	}
+	dir, err := r.read(ctx, r.keys.machines(), true)
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return 0, err
+	}
+	level := kv.MaxLevel
+	for _, machine := range dir.Node.Nodes {
+		for _, n := range machine.Nodes {
+			var v machineValue
+			if kv.Base(n.Key) == objectKey && json.Unmarshal([]byte(n.Value), &v) == nil {
+				level = min(level, v.Level)
+			}
+		}
+	}
+	return level, nil
+}
+
+// checkLevel returns an [*InvalidError] if some machines would ignore an option of the file.
+func (r *Registry) checkLevel(ctx context.Context, f *unit.File) error {
+	return r.checkLevelWith(ctx, func(level int) error { return unit.CheckLevel(f, level) })
+}
+
+func (r *Registry) checkLevelWith(ctx context.Context, check func(level int) error) error {
+	if check(0) == nil {
+		return nil
+	}
+	level, err := r.Level(ctx)
+	if err != nil {
+		return err
+	}
+	if err := check(level); err != nil {
+		return &record.InvalidError{Err: err}
+	}
+	return nil
+}

@@ -1,0 +1,87 @@
+package recordstore
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
+)
+
+// Overview reads all machines, units and states.
+func (r *Registry) Overview(ctx context.Context) (o status.Overview, err error) {
+	c, err := r.snapshot(ctx)
+	if err != nil {
+		return o, err
+	}
+	downSince, err := r.departures(ctx, c)
+	if err != nil {
+		return o, err
+	}
+	return c.overview(downSince), nil
+}
+
+// departures returns Layout.downSince. It reads the events only while a group with Failover= lacks its machine.
+func (r *Registry) departures(ctx context.Context, c *Cache) (map[string]time.Time, error) {
+	awaitsFailover := func(g record.VolumeGroup) bool {
+		_, isUp := c.Machine(g.Machine)
+		return g.Failover > 0 && !isUp
+	}
+	if !slices.ContainsFunc(c.VolumeGroups(), awaitsFailover) {
+		return nil, nil
+	}
+	events, err := r.Events(ctx, time.Time{})
+	downSince := map[string]time.Time{}
+	for _, e := range events {
+		switch e.Kind {
+		case record.EventMachineLost, record.EventMachineDown:
+			downSince[e.Machine] = e.Time
+		case record.EventMachineUp:
+			delete(downSince, e.Machine)
+		}
+	}
+	return downSince, err
+}
+
+// Overview is like [Registry.Overview]. The cache needs Scope.States.
+func (c *Cache) Overview() status.Overview { return c.overview(nil) }
+
+func (c *Cache) overview(downSince map[string]time.Time) status.Overview {
+	var unreadable []record.UnitSummary
+	c.mu.Lock() // units, states and moves are from one moment
+	units := c.allUnits(func(name string, err error) {
+		v := record.Verdict{Kind: record.Unknown, Reason: err.Error()}
+		unreadable = append(unreadable, record.UnitSummary{Unit: record.Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []record.Verdict{v}})
+	})
+	states, moves := c.allStates(), c.records.moves.sorted()
+	c.mu.Unlock()
+	l := c.LayoutOf(units)
+	l.DownSince = downSince
+	o := status.New(l, states, time.Now())
+	o.Units, o.Moves = append(o.Units, unreadable...), moves
+	slices.SortFunc(o.Units, func(a, b record.UnitSummary) int { return strings.Compare(a.Name, b.Name) })
+	return o
+}
+
+// readPart reads some keys or directories into a cache that does not watch the store, and returns a part of it.
+func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys ...string) (none T, err error) {
+	c := newCache(r, Scope{States: true})
+	reads, ctx := errgroup.WithContext(ctx)
+	for _, key := range keys {
+		reads.Go(func() error { return c.load(ctx, key) })
+	}
+	if err := reads.Wait(); err != nil {
+		return none, err
+	}
+	return part(c), nil
+}
+
+// snapshot reads all that a Layout and an Overview need.
+func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
+	k := r.keys
+	return readPart(ctx, r, func(c *Cache) *Cache { return c }, k.machines(), k.units(), k.key(volumesDir), k.key(movesDir), k.key(groupsDir), k.states())
+}

@@ -1,0 +1,63 @@
+package recordstore
+
+import (
+	"context"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Endpoints returns the copies that clients should use now. The cache needs Scope.States.
+//
+// A unit that is not served counts while it is active and works, until the cluster decides to stop or to
+// move it. For the instances of a served unit, see [Serving].
+func (c *Cache) Endpoints() (all []layout.Endpoint) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	served := map[string][]layout.Endpoint{}
+	for _, u := range c.allUnits(func(string, error) {}) {
+		for _, e := range layout.CopiesOf(u, c.states(u.Name), c.machines) {
+			isWanted := u.DesiredState == record.Launched && (u.Global() || u.Machine == e.Machine.ID)
+			if e.State.Run.Serving != "" {
+				all, served[record.OwnerOf(u)] = append(all, e), append(served[record.OwnerOf(u)], e)
+			} else if isWanted && record.Judge(u, e.State, "").OK {
+				all = append(all, e)
+			}
+		}
+	}
+	least := map[string]int{}
+	for owner, copies := range served {
+		least[owner] = layout.LeastReluctance(copies)
+	}
+	return slices.DeleteFunc(all, func(e layout.Endpoint) bool {
+		return e.State.Run.Serving != "" && e.Reluctance() > least[record.OwnerOf(e.Unit)]
+	})
+}
+
+// Services returns the frontends of the units that are launched or still stopping, sorted. The cache needs Scope.States.
+func (c *Cache) Services() []record.Service {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return layout.Services(c.allUnits(func(string, error) {}), c.machines, c.states)
+}
+
+// checkServices is CheckServices with the content of the registry. It returns an [*InvalidError].
+func (r *Registry) checkServices(ctx context.Context, name string, f *unit.File) error {
+	o, _, _ := unit.ParseOptions(name, f) // the caller has checked the file
+	if o.Routes == nil && layout.CheckAllowFrom(name, f) == nil {
+		return nil
+	}
+	if err := r.checkLevelWith(ctx, o.CheckLevel); err != nil {
+		return err
+	}
+	c, err := r.snapshot(ctx)
+	if err != nil {
+		return err
+	}
+	if err := layout.CheckServices(name, f, c.Units(), c.Machines()); err != nil {
+		return &record.InvalidError{Err: err}
+	}
+	return nil
+}

@@ -1,0 +1,101 @@
+package recordstore
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
+)
+
+// switchWithUnits is switchGroup for an undo. The engine has swapped the files of the units that exist. A unit that
+// the update has destroyed comes back, and must not start before the switch.
+func (r *Registry) switchWithUnits(ctx context.Context, l *layout.Layout, m record.Move) (err error) {
+	if _, err := r.CurrentMove(ctx, m); err != nil {
+		return err
+	}
+	var missing []string
+	for _, v := range m.Group.Undo.Units {
+		if u := l.Members[v.Unit]; u != nil {
+			err = errors.Join(err, r.forgetRuns(ctx, u.Unit, v.Hash, m.Group))
+			if u.Rollout != nil && u.Rollout.New.String() == v.Hash {
+				err = errors.Join(err, r.takeBackTemplate(ctx, *u.Rollout))
+			}
+		} else if v.Hash != "" {
+			missing = append(missing, v.Unit)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if missing == nil {
+		return r.switchGroup(ctx, l, m)
+	}
+	held := slices.Concat(m.Units, missing)
+	if err := r.Hold(ctx, held); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, r.Release(context.WithoutCancel(ctx), held)) }()
+	if err := r.switchGroup(ctx, l, m); err != nil {
+		return err
+	}
+	for _, name := range missing {
+		v, _ := record.VersionOf(m.Group.Undo.Units, name)
+		if template := l.Members[unit.Name(name).Template()]; template != nil && template.Application == v.Application {
+			v.Application = "" // the instance inherits it
+		}
+		err = errors.Join(err, r.recreate(ctx, v))
+	}
+	return err
+}
+
+func (r *Registry) recreate(ctx context.Context, v record.UnitVersion) error {
+	h, err := unit.ParseHash(v.Hash)
+	if err != nil {
+		return err
+	}
+	f, err := r.File(ctx, h)
+	if err != nil {
+		return about("unit "+v.Unit, err)
+	}
+	if err := r.CreateUnit(ctx, v.Unit, f, v.State); err != nil || v.Application == "" {
+		return err
+	}
+	return r.SetApplication(ctx, v.Unit, v.Application)
+}
+
+// hasSeen reports whether the data of an undo has had a run. A point of release 0.4.0 has only its time for that.
+func hasSeen(m record.GroupMove, run record.JobRun) bool {
+	if m.Undo.Runs != nil {
+		return slices.Contains(m.Undo.Runs, run.Id())
+	}
+	return !run.Started.IsZero() && run.Started.Before(m.Time.Add(-record.MaxClockOffset))
+}
+
+// forgetRuns deletes the runs of other files that the restored data has not seen. Otherwise a migration with Once=yes
+// would count as done at the next update.
+func (r *Registry) forgetRuns(ctx context.Context, u record.Unit, keptHash string, undo record.GroupMove) error {
+	next := jobRuns{Runs: slices.DeleteFunc(slices.Clone(u.Runs), func(run record.JobRun) bool {
+		return run.Hash != keptHash && !hasSeen(undo, run)
+	})}
+	if len(next.Runs) == len(u.Runs) {
+		return nil
+	}
+	value := kv.KeepUnknownFields(u.Stored.Runs.Value, encode(jobRuns{Runs: u.Runs}), encode(next), "hash")
+	_, err := r.compareAndSwap(ctx, r.keys.key(unitsDir, u.Name, runsKey), value, kv.Condition{PrevIndex: u.Stored.Runs.Index}, 0)
+	return about("runs of unit "+u.Name, err)
+}
+
+// versionsOf returns the files that an undo may need.
+func versionsOf(g record.VolumeGroup) []record.UnitVersion {
+	all := slices.Clone(g.Version)
+	for _, k := range g.Kept {
+		if k.Update != nil {
+			all = append(all, k.Update.Before...)
+		}
+	}
+	return all
+}
