@@ -114,3 +114,15 @@ linters:
             - {pkg: net$, desc: no I/O here}
             - {pkg: net/http, desc: no I/O here}
             - {pkg: syscall, desc: no I/O here}
+        # The nouns of a cluster and their rules lie below the store.
+        nouns:
+          list-mode: lax
+          files: ["${base-path}/schedule/record/*.go", "${base-path}/schedule/internal/{stored,layout,status}/*.go", "!$test"]
+          deny:
+            - {pkg: github.com/strakeproject/strake/kv, desc: the store lies above}
+            - {pkg: github.com/strakeproject/strake/schedule/internal/recordstore, desc: the store lies above}
+            - {pkg: github.com/strakeproject/strake/schedule/registry, desc: the store lies above}
+            - {pkg: os, desc: no I/O here}
+            - {pkg: net$, desc: no I/O here}
+            - {pkg: net/http, desc: no I/O here}
+            - {pkg: syscall, desc: no I/O here}

@@ -1,4 +1,4 @@
-// Package code has the values of registry.FindingCode. A released code never changes its meaning. Each code has
+// Package code has the values of record.FindingCode. A released code never changes its meaning. Each code has
 // a row in docs/findings.md.
 package code
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// ID identifies a finding. It has these fields of registry.Notice.
+// ID identifies a finding. It has these fields of record.Notice.
 type ID struct {
 	Code    string `json:"code,omitempty"`
 	Subject string `json:"subject,omitempty"`

@@ -43,7 +43,7 @@ func OfOldWarning(warning string) string {
 	return OfOldFinding("a.service on a: "+warning, "", false).Code
 }
 
-// OfOldDataFault returns the code for a registry.DataFault that has none.
+// OfOldDataFault returns the code for a record.DataFault that has none.
 func OfOldDataFault(reason, movedTo string, unreadable bool) string {
 	switch {
 	case unreadable:
@@ -58,7 +58,7 @@ func OfOldDataFault(reason, movedTo string, unreadable bool) string {
 	return DataReplaced
 }
 
-// OldResult returns the Result of a registry.Verdict that has only a Reason.
+// OldResult returns the Result of a record.Verdict that has only a Reason.
 func OldResult(reason string) string {
 	result, hasFailed := strings.CutPrefix(reason, "has failed (")
 	if !hasFailed {

@@ -21,7 +21,7 @@ import (
 // AloneAfter is the time for which a starting agent waits for the store before it uses Config.StateFile.
 const AloneAfter = 10 * time.Second
 
-// RunAlone runs the bound units of Config.StateFile, see [registry.AssignedUnit], if the store does not
+// RunAlone runs the bound units of Config.StateFile, see [recordstore.AssignedUnit], if the store does not
 // answer after AloneAfter. It leaves all other units as they are, and returns when ctx ends.
 //
 // Run does this by itself. Call RunAlone only while you delay Run, and let it return first.

@@ -87,7 +87,7 @@ type healthCheck struct {
 	isPatient bool          // failures before the first pass leave the unit unchecked
 
 	mu      sync.Mutex
-	result  string // see registry.UnitState.Health; guarded by mu
+	result  string // see record.UnitState.Health; guarded by mu
 	checked bool   // the opposite of Run.Unchecked; guarded by mu
 	isBusy  bool   // all checks since the last success have failed by isSilentSite; guarded by mu
 }
@@ -102,8 +102,8 @@ func (c *healthCheck) isFor(u record.Unit, s unit.State) bool {
 
 // checkResult is what the health checks of a unit have found at one moment.
 type checkResult struct {
-	health      string // see registry.UnitState.Health
-	isUnchecked bool   // see registry.Run.Unchecked
+	health      string // see record.UnitState.Health
+	isUnchecked bool   // see record.Run.Unchecked
 	isBusy      bool   // the unit fails its check, but may only be slow to answer
 }
 

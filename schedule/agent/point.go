@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// pointKeeper is a Pool that keeps recovery points from before updates, see [registry.Update].
+// pointKeeper is a Pool that keeps recovery points from before updates, see [record.Update].
 type pointKeeper interface {
 	// KeepPoints returns nil when a unit may be loaded with its file.
 	KeepPoints(ctx context.Context, u record.Unit) error

@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Pool keeps the volumes of the units with Copies= or Pool=auto, see [registry.VolumeGroup]. Package fleet has one.
+// Pool keeps the volumes of the units with Copies= or Pool=auto, see [record.VolumeGroup]. Package fleet has one.
 type Pool interface {
 	// Copier does the tasks for the moves of such volumes, and for all restores.
 	Copier
@@ -340,7 +340,7 @@ func (r *reconciler) checkNextPool(ctx context.Context, next record.Unit) error 
 	}
 	slices.SortFunc(volumes, func(a, b unit.Volume) int { return cmp.Compare(a.Name, b.Name) })
 	volumes = slices.DeleteFunc(slices.Compact(volumes), func(v unit.Volume) bool {
-		return v.ReadOnly || o.Layout.VolumeGroups().Of(v.Name, r.pooling.machine).ID != ""
+		return v.ReadOnly || o.Layout.Groups.Of(v.Name, r.pooling.machine).ID != ""
 	})
 	if len(volumes) == 0 {
 		return nil

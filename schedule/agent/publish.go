@@ -29,7 +29,7 @@ const maxErrors = 10
 const lateWrites = 30 * time.Second
 
 // publisher writes the states of the machine's units to the registry. It writes changes
-// immediately, and keeps the entries alive, see [registry.Registration.Lease]. It retries failed writes.
+// immediately, and keeps the entries alive, see [recordstore.Registration.Lease]. It retries failed writes.
 type publisher struct {
 	reg     *recordstore.Registry
 	machine string
@@ -68,7 +68,7 @@ func (p *publisher) isCaughtUp() bool {
 // loaded and has no entries in the registry.
 type unitReport struct {
 	state    unit.State
-	health   string // see registry.UnitState.Health
+	health   string // see record.UnitState.Health
 	run      record.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here

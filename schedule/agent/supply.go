@@ -31,7 +31,7 @@ const (
 )
 
 // supplies gets the images and checks the paths of the units of this machine, and of the units for which it
-// is a standby, see registry.Supply. A unit passes these steps before it is loaded:
+// is a standby, see record.Supply. A unit passes these steps before it is loaded:
 //
 //  1. look gets what the unit needs, and records the images that have no record yet.
 //  2. A group that is new here waits until all its units have a result, so that none of them binds it to
@@ -384,7 +384,7 @@ func (s *supplies) awaits(machine record.Machine, desired map[string]desiredUnit
 	return !slices.ContainsFunc(append(group, name), func(name string) bool { return s.settled[name] }) && slices.ContainsFunc(group, s.holdsBack)
 }
 
-// report writes the registry.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
+// report writes the record.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
 func (s *supplies) report(ctx context.Context, u record.Unit, p *supply, isNew bool) {
 	if p.found == nil || u.Global() || p.waits && p.found.lack == nil {
 		return

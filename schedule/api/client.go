@@ -236,7 +236,7 @@ func (c *Client) UndoRollout(ctx context.Context, name string) error {
 //	MACHINE like MACHINE    a new machine equal to an existing one
 //	UNIT active             the unit is started; also: inactive
 //
-// A MACHINE that exists is given as for [registry.Names.Find].
+// A MACHINE that exists is given as for [record.Names.Find].
 func (c *Client) Explain(ctx context.Context, name string, assumptions ...string) (Explanation, error) {
 	assumptions, err := c.resolveMachines(ctx, assumptions)
 	if err != nil {
@@ -246,13 +246,13 @@ func (c *Client) Explain(ctx context.Context, name string, assumptions ...string
 }
 
 // MachineStatus returns the state of a machine and its units. If the machine is not
-// registered, the error matches registry.ErrMachineNotFound.
+// registered, the error matches record.ErrMachineNotFound.
 func (c *Client) MachineStatus(ctx context.Context, id string) (MachineStatus, error) {
 	return get[MachineStatus](ctx, c, machinePath(id), nil)
 }
 
 // SetMachineState opens, cordons or drains a machine, which may be down. If the cluster has never had a
-// machine with this ID, the error matches registry.ErrMachineNotFound. For the ID of a name, see Names.
+// machine with this ID, the error matches record.ErrMachineNotFound. For the ID of a name, see Names.
 func (c *Client) SetMachineState(ctx context.Context, id string, state schedule.MachineState) error {
 	return c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: record.FormatMachineState(state)}, nil)
 }

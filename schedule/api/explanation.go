@@ -147,12 +147,12 @@ func (e Explanation) advice() (lines []string) {
 
 // AddLayout sets Pinned, IsCompose, Ties and Names.
 func (e *Explanation) AddLayout(l *layout.Layout, u record.Unit) {
-	e.Names = maps.Clone(l.Names())
+	e.Names = maps.Clone(l.Names)
 	maps.DeleteFunc(e.Names, func(_ string, m record.NamedMachine) bool { return m.Name == "" })
 	home := l.Home(u.Name)
 	e.Pinned = home.Reason
 	e.IsCompose = u.Profile.Compose.IsSet()
-	isPooled := slices.ContainsFunc(l.VolumeGroups(), func(g record.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
+	isPooled := slices.ContainsFunc(l.Groups, func(g record.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
 	switch {
 	case home.Machine == "" || u.Options.PinFirst && u.Options.LocalVolume == "":
 	case isPooled || u.Options.Copies > 0:

@@ -13,7 +13,7 @@ import (
 
 // Finding is something that is wrong in the cluster, or will be. Its texts can contain control characters.
 type Finding struct {
-	// Code, Subject and Machine identify the finding, see [registry.Notice].
+	// Code, Subject and Machine identify the finding, see [record.Notice].
 	Code    record.FindingCode `json:"code,omitempty"`
 	Subject string             `json:"subject,omitempty"`
 	Machine string             `json:"machine,omitempty"`

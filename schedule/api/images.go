@@ -42,7 +42,7 @@ func (s *Server) pullImages(w http.ResponseWriter, r *http.Request, name string)
 	return send(w, images, machineFailure(err))
 }
 
-// Images returns the images that a unit must run, see [registry.Registry.Images].
+// Images returns the images that a unit must run, see [recordstore.Registry.Images].
 func (c *Client) Images(ctx context.Context, name string) (unit.Images, error) {
 	return get[unit.Images](ctx, c, unitPath(name)+"/images", nil)
 }

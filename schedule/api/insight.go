@@ -31,7 +31,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) er
 	}
 	cluster, query := layout.Cluster(), r.URL.Query()
 	for _, assumption := range query["if"] {
-		if err := assume(&cluster, layout.Names(), assumption); err != nil {
+		if err := assume(&cluster, layout.Names, assumption); err != nil {
 			return failure(http.StatusBadRequest, err.Error())
 		}
 	}
@@ -41,7 +41,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) er
 	}
 	e.AddLayout(layout, u)
 	for _, m := range cluster.Machines {
-		if _, exists := layout.Names()[m.ID]; !exists { // an assumption has added it, and its ID is its name
+		if _, exists := layout.Names[m.ID]; !exists { // an assumption has added it, and its ID is its name
 			e.Names[m.ID] = record.NamedMachine{Name: m.ID}
 		}
 	}

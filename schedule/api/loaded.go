@@ -16,7 +16,7 @@ import (
 // ImageLoader hands images to the cluster. A [Client] is one.
 type ImageLoader interface {
 	// LoadImages reads the output of "docker save" or "podman save", which may be compressed with gzip or zstd.
-	// Each name in it becomes a [registry.LoadedImage]. No unit changes until its next apply.
+	// Each name in it becomes a [record.LoadedImage]. No unit changes until its next apply.
 	LoadImages(ctx context.Context, archive io.Reader, o LoadImageOptions) ([]LoadResult, error)
 }
 
@@ -62,7 +62,7 @@ func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageO
 	return results.Images, nil
 }
 
-// LoadedImages is [registry.Registry.LoadedImages]. A server that is too old has none.
+// LoadedImages is [recordstore.Registry.LoadedImages]. A server that is too old has none.
 func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error) {
 	list, err := get[loadedList](ctx, c, loadedPath, nil)
 	if isUnknownRoute(err) {
@@ -71,7 +71,7 @@ func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error)
 	return list.Images, err
 }
 
-// RemoveLoadedImage is [registry.Registry.RemoveLoadedImage].
+// RemoveLoadedImage is [recordstore.Registry.RemoveLoadedImage].
 func (c *Client) RemoveLoadedImage(ctx context.Context, name string) error {
 	return explainLoaded(c.do(ctx, http.MethodDelete, loadedPath, url.Values{"name": {name}}, nil, nil))
 }

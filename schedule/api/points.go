@@ -45,7 +45,7 @@ func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) er
 		return err
 	}
 	volume := r.URL.Query().Get("volume")
-	g := l.VolumeGroups().Of(volume, r.URL.Query().Get("machineID"))
+	g := l.Groups.Of(volume, r.URL.Query().Get("machineID"))
 	for _, v := range l.Volumes() {
 		if v.Name == volume && v.Machine == r.URL.Query().Get("machineID") {
 			g = l.BackupsOf(v)
@@ -56,7 +56,7 @@ func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) er
 	}
 	var list PointList
 	var backups []record.RecoveryPoint
-	if l.Repository().Address != "" {
+	if l.Repository.Address != "" {
 		backups, err = s.readBackups(r.Context(), g)
 	}
 	if err != nil {

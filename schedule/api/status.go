@@ -22,7 +22,7 @@ type Status struct {
 	Parted []record.Tie `json:"parted,omitempty"`
 	// Level is the level of the cluster, see [unit.CheckLevel].
 	Level int `json:"level"`
-	// GuardsData is the result of [registry.Registry.GuardsData].
+	// GuardsData is the result of [recordstore.Registry.GuardsData].
 	GuardsData bool `json:"guardsData,omitempty"`
 
 	// An old server lacks the other fields, and UnitStatus.ActualState. [Client.FollowStatus] adds them.
@@ -36,7 +36,7 @@ type Status struct {
 	Rebalancing bool `json:"rebalancing,omitempty"`
 }
 
-// UnitStatus has the verdicts on a unit. See [registry.UnitSummary].
+// UnitStatus has the verdicts on a unit. See [record.UnitSummary].
 type UnitStatus struct {
 	DesiredState record.State     `json:"desiredState"`
 	Hash         string           `json:"hash"`
@@ -47,7 +47,7 @@ type UnitStatus struct {
 	LastRun record.JobRun `json:"lastRun,omitzero"`
 	// ActualState is empty for a global unit.
 	ActualState record.State `json:"currentState,omitempty"`
-	// NoStandby is [registry.UnitSummary.NoStandby].
+	// NoStandby is [record.UnitSummary.NoStandby].
 	NoStandby string `json:"noStandby,omitempty"`
 }
 
@@ -87,13 +87,13 @@ func (s *Server) statusOf(o status.Overview, level int, rebalancing bool) (Statu
 			status.Machines[e.Placed] = m
 		}
 	}
-	status.judgeDrains(o.Layout.Names())
+	status.judgeDrains(o.Layout.Names)
 	return status, err
 }
 
 // OutdatedSource asks machines whether the store has their current states.
 type OutdatedSource interface {
-	// Outdated returns a [registry.UnitState.Outdated] for each machine that does not confirm its states, by ID.
+	// Outdated returns a [record.UnitState.Outdated] for each machine that does not confirm its states, by ID.
 	Outdated(ctx context.Context) (map[string]string, error)
 }
 
@@ -187,7 +187,7 @@ func (c *Client) collectStatus(ctx context.Context) (Status, error) {
 		s.Units, s.Parted, s.Level = judged.Units, judged.Parted, judged.Level
 	}
 	s.Rebalancing = rebalancing
-	s.judgeDrains(o.Layout.Names())
+	s.judgeDrains(o.Layout.Names)
 	return s, errors.Join(errs[0], ignoreUnknownRoute(errs[1]), ignoreUnknownRoute(errs[2]))
 }
 

@@ -33,12 +33,12 @@ func (c *Client) VolumeGroups(ctx context.Context) (record.VolumeGroups, error) 
 	return list.Groups, ignoreUnknownRoute(err)
 }
 
-// ForgetKept deletes kept data. See [registry.Registry.ForgetKept].
+// ForgetKept deletes kept data. See [recordstore.Registry.ForgetKept].
 func (c *Client) ForgetKept(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"kept": {name}}, nil, nil)
 }
 
-// RecoverVolume carries out a fail-over or a restore, see [registry.Registry.RequestRecovery], and waits until
+// RecoverVolume carries out a fail-over or a restore, see [recordstore.Registry.RequestRecovery], and waits until
 // the units work. The cluster goes on if ctx ends. The errors are those of Restart.
 //
 // It accepts all risks. A dry run returns them in Move.Risks, also from an old server. Recover of package deploy asks first.
@@ -63,7 +63,7 @@ func (c *Client) findRisks(ctx context.Context, m record.Move) ([]record.Risk, e
 	}), nil
 }
 
-// ForgetVolume ends the record that a machine has a volume. See [registry.Registry.ForgetVolume].
+// ForgetVolume ends the record that a machine has a volume. See [recordstore.Registry.ForgetVolume].
 func (c *Client) ForgetVolume(ctx context.Context, name, machineID string) error {
 	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"name": {name}, "machineID": {machineID}}, nil, nil)
 }
@@ -76,12 +76,12 @@ type volumeMove struct {
 	User record.VolumeUser `json:"user,omitzero"`
 }
 
-// AcceptVolume declares the files of a machine to be the data of a volume. See [registry.Registry.AcceptVolume].
+// AcceptVolume declares the files of a machine to be the data of a volume. See [recordstore.Registry.AcceptVolume].
 func (c *Client) AcceptVolume(ctx context.Context, name, from, to string) error {
 	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, From: from, To: to}, nil)
 }
 
-// AdoptVolume records that a machine has the data of a new volume. See [registry.Registry.AdoptVolume].
+// AdoptVolume records that a machine has the data of a new volume. See [recordstore.Registry.AdoptVolume].
 func (c *Client) AdoptVolume(ctx context.Context, name, machineID string, user record.VolumeUser) error {
 	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, To: machineID, User: user}, nil)
 }

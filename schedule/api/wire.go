@@ -142,7 +142,7 @@ func detailOf(s record.UnitState) UnitState {
 	return d
 }
 
-// confirmed returns the part of a state that still holds. An outdated failure stays, as in [registry.Judge].
+// confirmed returns the part of a state that still holds. An outdated failure stays, as in [record.Judge].
 func confirmed(s record.UnitState) record.UnitState {
 	hasFailed := s.State.Active == "failed" || s.State.Load == "error"
 	if s.Outdated == "" || hasFailed {
@@ -370,7 +370,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("googleapi: Error %d: %s", e.Code, e.Message)
 }
 
-// Is makes an error with code 404 match registry.ErrMachineNotFound if it is about a machine, and
+// Is makes an error with code 404 match record.ErrMachineNotFound if it is about a machine, and
 // registry.ErrUnitNotFound otherwise.
 func (e *Error) Is(target error) bool {
 	if e.Reason == ReasonMachineNotFound || e.Message == record.ErrMachineNotFound.Error() { // an old server sends no reason

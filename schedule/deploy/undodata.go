@@ -23,7 +23,7 @@ const sameUpdate = time.Hour
 // UndoUpdate brings back the units and the data from before an update, and waits until the units work. The present
 // data becomes kept data. If the update has left points in several groups, they all go back.
 //
-// Of q, it uses Volume, From, Kept and DryRun. Default of Kept: [registry.VolumeGroup.UndoPoint]. It asks o.Accept
+// Of q, it uses Volume, From, Kept and DryRun. Default of Kept: [record.VolumeGroup.UndoPoint]. It asks o.Accept
 // about each group before it changes any. The cluster goes on if ctx ends, and a retry with the same Kept is safe.
 func UndoUpdate(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOptions) ([]VolumeRecovery, error) {
 	requests, err := undoRequests(ctx, c, q, o)

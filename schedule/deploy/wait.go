@@ -21,7 +21,7 @@ import (
 type WaitOptions struct {
 	// Timeout is the time in which a unit must begin to work, unless its HealthTimeout is shorter. It
 	// starts again whenever another unit begins to work, and does not limit rollouts, or the start of a site.
-	// Default: registry.Unit.StartLimit, and no limit while systemd waits for a job or a start.
+	// Default: record.Unit.StartLimit, and no limit while systemd waits for a job or a start.
 	Timeout time.Duration
 	// Grace is the time for which a unit must then work without a restart. Default: its HealthGrace.
 	Grace time.Duration

@@ -10,7 +10,7 @@
 //	1.web.strake.internal               the same for web@1 only
 //	_web._tcp.strake.internal  SRV      only TCP ports; _udp for UDP ports
 //
-// [registry.Cache.Endpoints] says which units are healthy. Their ports are those of Ports= and PublishPort=. The target of an SRV record is
+// [recordstore.Cache.Endpoints] says which units are healthy. Their ports are those of Ports= and PublishPort=. The target of an SRV record is
 // MACHINE-ID.web.strake.internal.
 //
 // The name of a container gives its private address in place of its machine, so it needs no published port, and

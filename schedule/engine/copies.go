@@ -54,7 +54,7 @@ func (w *copyWatch) tend(ctx context.Context, cache *recordstore.Cache, units []
 	}
 	moves, layout := cache.Moves(), cache.LayoutOf(units)
 	drains := layout.GroupDrains()
-	for _, g := range layout.VolumeGroups() {
+	for _, g := range layout.Groups {
 		_, isUp := cache.Machine(g.Machine)
 		isLost := !isUp || g.Fault != ""
 		isDue := isLost && g.Failover > 0 && w.hasLasted(groupTimer{g.Epoch, "lost"}, g.Failover)
@@ -147,7 +147,7 @@ func countUp(cache *recordstore.Cache, g record.VolumeGroup) (n int) {
 
 // holdersOf returns the machines that have a copy of the data of a unit's group. They keep its images, too.
 func holdersOf(layout *layout.Layout, u record.Unit) (ids []string) {
-	for _, g := range layout.VolumeGroups() {
+	for _, g := range layout.Groups {
 		for _, h := range g.Holders {
 			if u.Profile.NeedsSupply() && u.DesiredState != record.Inactive && slices.Contains(g.Units, u.Name) {
 				ids = append(ids, h.Machine)

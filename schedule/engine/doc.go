@@ -23,7 +23,7 @@
 // If a user replaces the file of a launched unit with Registry.RollOut, the leader replaces it unit
 // by unit. If a unit does not work with its new file, the old file returns.
 //
-// Drains, rebalances, restarts and the healing of units are stored moves, see [registry.Move]. If a unit
+// Drains, rebalances, restarts and the healing of units are stored moves, see [record.Move]. If a unit
 // does not work on its new machine, it returns.
 //
 // [Engine.Stats] returns counters. Package enginemetrics exports them to Prometheus.

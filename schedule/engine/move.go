@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file advances moves, see registry.Move. It runs on the goroutine of rollouts, so that a move
+// This file advances moves, see record.Move. It runs on the goroutine of rollouts, so that a move
 // and a rollout of one group wait for each other.
 
 // taskLimit ends a move whose agent does not complete its task.

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file has the steps of a move that starts first, see registry.Move.StartFirst.
+// This file has the steps of a move that starts first, see record.Move.StartFirst.
 
 // startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
 func (r *rollouts) startsFirst(m record.Move) bool {

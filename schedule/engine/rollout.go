@@ -39,7 +39,7 @@ const (
 	journalTimeout = 5 * time.Second
 )
 
-// rollouts replaces the files of launched units while its engine leads. See registry.Rollout.
+// rollouts replaces the files of launched units while its engine leads. See record.Rollout.
 // Its goroutine sleeps until the leader finds a unit that is rolling out. Then it follows the
 // unit states, and does these steps after each change until all rollouts have ended:
 //

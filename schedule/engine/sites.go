@@ -498,7 +498,7 @@ func hasSite(u record.Unit) bool {
 	return slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host != "" })
 }
 
-// ownerOf returns registry.Service.Owner for the services of a unit.
+// ownerOf returns record.Service.Owner for the services of a unit.
 func ownerOf(u record.Unit) string { return unit.Name(u.Name).Prefix() }
 
 func namesOf(units []record.Unit) (names []string) {

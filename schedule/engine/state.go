@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// bindState binds the services that were stored below the level of registry.Config.GuardData to their state. It comes
+// bindState binds the services that were stored below the level of recordstore.Config.GuardData to their state. It comes
 // before each plan, so that no plan moves them without it.
 func (l *leader) bindState(ctx context.Context) error {
 	if !l.hasLooseState || !l.reg.GuardsData(kv.MaxLevel) {

@@ -178,7 +178,7 @@ func surplus(cache *recordstore.Cache, layout *layout.Layout, u record.Unit) (id
 	home, standbys := layout.Home(u.Name), maxStandbys
 	isBound := home.Reason != "" && u.Machine != ""
 	for _, id := range slices.SortedFunc(maps.Keys(u.Supplies), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) }) {
-		_, isKnown := layout.Names()[id]
+		_, isKnown := layout.Names[id]
 		switch {
 		case u.RunsOn(id) || id == home.Machine || slices.Contains(holdersOf(layout, u), id):
 		case !isKnown || isBound || u.Global() || !u.Profile.NeedsSupply():

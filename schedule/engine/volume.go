@@ -54,7 +54,7 @@ func (r *rollouts) whyKeepVolumes(m record.Move) string {
 	if kind := procedure.KindOf(m); kind == procedure.Extract || kind == procedure.WayBack {
 		return ""
 	}
-	g := r.layout.VolumeGroups().Of(m.Volumes[0].Name, m.From)
+	g := r.layout.Groups.Of(m.Volumes[0].Name, m.From)
 	now, err := r.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
 	if g.ID == "" {
 		g = record.VolumeGroup{Machine: m.From, Volumes: m.Volumes[:1]}

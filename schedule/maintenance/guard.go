@@ -126,7 +126,7 @@ func (g *Guard) Baseline(ctx context.Context) (string, error) {
 }
 
 // Verify waits until all of a baseline has worked for 15 seconds without a break. If ctx ends first, the
-// error names what was broken last. See [registry.Overview.Broken].
+// error names what was broken last. See [record.Overview.Broken].
 func (g *Guard) Verify(ctx context.Context, holder, before string) error {
 	var b baseline
 	if err := json.Unmarshal([]byte(before), &b); err != nil {

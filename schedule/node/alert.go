@@ -205,7 +205,7 @@ func (s Status) hides(fault code.ID) bool {
 
 // isFilling reports whether a machine gets a whole new copy of a volume, as it may for a copy that was behind.
 func (s Status) isFilling(volume string) bool {
-	for _, g := range s.Fleet.Layout.VolumeGroups() {
+	for _, g := range s.Fleet.Layout.Groups {
 		isItsGroup := len(g.Volumes) > 0 && g.Volumes[0].Name == volume
 		if isItsGroup && slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Filling }) {
 			return true

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// readClock implements registry.Config.ReadClock.
+// readClock implements recordstore.Config.ReadClock.
 func (c *Client) readClock(ctx context.Context, machineID string) (time.Time, error) {
 	for _, m := range c.id.Machines() {
 		if m.ID == machineID {

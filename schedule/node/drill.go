@@ -38,7 +38,7 @@ import (
 
 const (
 	// drillFile marks the directory of a machine in a drill, for the time in which it cannot read the store. It has
-	// the registry.Confinement, or is empty without one.
+	// the record.Confinement, or is empty without one.
 	drillFile = "drill"
 
 	drillSlice  = "drill.slice"
@@ -201,5 +201,5 @@ func removeConfinement(ctx context.Context, cfg Config) error {
 
 // isDrill is false while the store is unknown.
 func (s Status) isDrill() bool {
-	return s.Fleet.Layout != nil && s.Fleet.Layout.Repository().History.Drill
+	return s.Fleet.Layout != nil && s.Fleet.Layout.Repository.History.Drill
 }

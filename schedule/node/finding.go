@@ -17,7 +17,7 @@ type Problem struct {
 	What string
 	// Advice is the next step, worded for an operator who has the programs strake and fleetctl.
 	Advice string
-	// Code, Subject and Machine identify the finding, see [registry.Notice].
+	// Code, Subject and Machine identify the finding, see [record.Notice].
 	Code    record.FindingCode `json:",omitempty"`
 	Subject string             `json:",omitempty"`
 	Machine string             `json:",omitempty"`

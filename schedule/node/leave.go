@@ -275,7 +275,7 @@ func (c *Client) handOverGroups(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, g := range l.VolumeGroups() {
+	for _, g := range l.Groups {
 		if m, obstacle := l.PlanGroupMove(g, record.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else leaving.Copies reports them
 			err = errors.Join(err, c.fleet.MoveVolume(ctx, g.Volumes[0].Name, m.From, m.To, c.cfg.Progress))
 		}
@@ -314,7 +314,7 @@ func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal,
 		return Removal{}, err
 	}
 	r := removalOf(m, volumes)
-	for _, g := range o.Layout.VolumeGroups() {
+	for _, g := range o.Layout.Groups {
 		for _, k := range g.Kept { // RecoveryPoints omits those of a group that has ended
 			if k.Machine != m.ID {
 				continue

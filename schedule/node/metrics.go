@@ -91,7 +91,7 @@ func collectAges(l *layout.Layout, gauge func(name, help string, value float64, 
 		gauge("strake_backup_age_seconds", "Time for which writes have been in no backup.", age(b.Lacks, !b.Time.IsZero()), labels)
 		gauge("strake_backup_test_age_seconds", "Time since the last test of a restore.", age(b.Tested, !b.Tested.IsZero()), labels)
 	}
-	for _, g := range l.VolumeGroups() {
+	for _, g := range l.Groups {
 		for _, v := range g.Volumes {
 			backup(g.Backup, prometheus.Labels{"group": g.ID, "volume": v.Name})
 			for _, h := range g.Holders {
@@ -103,10 +103,10 @@ func collectAges(l *layout.Layout, gauge func(name, help string, value float64, 
 			}
 		}
 	}
-	if !l.Repository().IsOn() {
+	if !l.Repository.IsOn() {
 		return
 	}
-	backup(l.Repository().Store, prometheus.Labels{"group": "store", "volume": ""})
+	backup(l.Repository.Store, prometheus.Labels{"group": "store", "volume": ""})
 	for _, v := range l.Volumes() {
 		if l.Coverage(v) == layout.CoveredInPlace {
 			backup(v.Backup.Backup, prometheus.Labels{"group": "machine:" + v.Machine, "volume": v.Name})

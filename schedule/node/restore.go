@@ -75,7 +75,7 @@ func (e *HistoryError) Error() string {
 // Restore is like Init, but creates a cluster with the content of a [Client.Backup]. The other machines
 // must join it as new machines. A unit with data waits for a machine with the ID that had the data.
 //
-// The Status of the new cluster has a [registry.BackupHistory], which tells whether old machines were still running.
+// The Status of the new cluster has a [record.BackupHistory], which tells whether old machines were still running.
 func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
 	return restore(ctx, cfg, backup, o, restic.Repository{}, nil)
 }

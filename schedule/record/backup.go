@@ -134,7 +134,7 @@ type Confinement struct {
 	Allow []netip.Prefix `json:"allow,omitempty"`
 }
 
-// This file keeps the last backup of a volume known while the volume enters or leaves a group. The repository still has
+// The last backup of a volume stays known while the volume enters or leaves a group. The repository still has
 // that backup. A restored cluster makes no further one until its backups are turned on, and a drill never does.
 
 // LastBackup returns the state of the backups of a volume. It is like the Backup of [VolumeGroups.For], but until the

@@ -59,14 +59,14 @@ func (u Unit) RunOf(file unit.Hash) JobRun {
 func (u Unit) EndedRuns() (ids []string) {
 	for _, run := range u.Runs {
 		if !run.IsOpen() && !run.Started.IsZero() {
-			ids = append(ids, run.Id())
+			ids = append(ids, run.ID())
 		}
 	}
 	return ids
 }
 
-// Id uses the start only to tell the runs of one file apart.
-func (r JobRun) Id() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
+// ID uses the start only to tell the runs of one file apart.
+func (r JobRun) ID() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
 
 // MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
 // a start since it has failed. A Compose service that may end is also due after a request since its success.

@@ -74,7 +74,7 @@ func (m Machine) Schedulable() schedule.Machine {
 		maps.Copy(labels, m.Metadata)
 	}
 	if m.Supplies {
-		labels[IdLabel] = m.ID
+		labels[IDLabel] = m.ID
 	}
 	return schedule.Machine{
 		ID:        m.ID,
@@ -131,5 +131,5 @@ func (m Machine) ServiceAddr() netip.Addr {
 	return cmp.Or(overlay, m.PublicIP)
 }
 
-// IdLabel is the label by which the rules of a Layout name a machine that has Supplies.
-const IdLabel = "machine-id"
+// IDLabel is the label by which the rules of a Layout name a machine that has Supplies.
+const IDLabel = "machine-id"

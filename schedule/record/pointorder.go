@@ -8,6 +8,10 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 )
 
+// This file has the order of the recovery points of a group. It comes from two counters: the place of an epoch in
+// VolumeGroup.PastEpochs, and the version of a snapshot in its epoch. The times decide only where a record of an
+// earlier release, or data of unknown origin, lacks the counters.
+
 // compareData returns a positive number if a has newer data than b, and 0 if both have the same.
 func (g VolumeGroup) compareData(a, b RecoveryPoint) int {
 	epochA, versionA := a.counters()

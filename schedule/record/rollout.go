@@ -7,7 +7,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Rollout is the replacement of a launched unit's file. Registry.RollOut requests it, and the
+// Rollout is the replacement of a launched unit's file. A client requests it, and the
 // engine carries it out. It stays in the registry until the next rollout of the unit.
 type Rollout struct {
 	Unit  string

@@ -4,7 +4,7 @@ package record
 // unit.
 const MaxSecretBytes = 512 << 10
 
-// SecretComparison is the result of [Registry.CompareSecret].
+// SecretComparison tells whether the cluster has a given value of a secret.
 type SecretComparison struct {
 	// IsStored is true if the secret has the value.
 	IsStored bool `json:"isStored"`

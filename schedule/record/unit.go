@@ -173,7 +173,7 @@ type Unit struct {
 func (u Unit) Global() bool { return u.Options.Global }
 
 // ApplicationName returns the application that the unit belongs to: its own, or else that of its template.
-// [Registry.Unit] reads no template, so its result knows only the unit's own application.
+// Registry.Unit reads no template, so its result knows only the unit's own application.
 func (u Unit) ApplicationName() string { return cmp.Or(u.Application, u.TemplateApplication) }
 
 // Schedulable returns the unit in the form that package schedule uses. Engine and agents

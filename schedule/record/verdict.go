@@ -123,7 +123,7 @@ func (u Unit) Pauses(s UnitState) bool {
 
 // Judge returns the verdict on a unit on one machine. It is the only definition of "the unit works".
 // If the machine has published no state, set only s.Machine. The trigger is the name of a launched
-// timer, socket or path that starts the unit, or "". [Layout.Judge] applies it to all machines of a unit.
+// timer, socket or path that starts the unit, or "".
 func Judge(u Unit, s UnitState, trigger string) Verdict {
 	v := judgeOnce(u, s.State, judge(u, s, trigger))
 	if v.Kind == Working && s.Run.Heals >= crashLoop {

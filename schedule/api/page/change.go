@@ -155,7 +155,7 @@ func (s *snapshot) effectsOfDrain(id string) []string {
 	defer s.layoutMu.Unlock()
 	layout := s.Overview.Layout
 	var withCopy, moving, staying []string
-	for _, g := range layout.VolumeGroups() {
+	for _, g := range layout.Groups {
 		if m, err := layout.PlanGroupMove(g, record.MoveDrain, ""); err == nil && g.Copies > 1 {
 			withCopy = append(withCopy, m.Units...)
 		}

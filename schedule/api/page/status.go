@@ -81,7 +81,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 		return s
 	}
 
-	names := s.Overview.Layout.Names()
+	names := s.Overview.Layout.Names
 	addDown := func(m record.Machine, isProblem bool) {
 		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
 			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})

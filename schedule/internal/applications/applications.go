@@ -240,7 +240,7 @@ func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
 	}
 	for _, v := range a.Volumes {
 		subjects[v.Name] = true
-		g := j.layout.VolumeGroups().Of(v.Name, v.Machine)
+		g := j.layout.Groups.Of(v.Name, v.Machine)
 		for _, other := range g.Volumes {
 			subjects[other.Name] = true
 		}
@@ -335,7 +335,7 @@ func (j *judge) isNeeded(u record.UnitSummary) bool {
 }
 
 func (j *judge) backupOf(a api.Application) api.BackupAge {
-	b := api.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository().IsOn()}
+	b := api.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository.IsOn()}
 	for _, v := range a.Volumes {
 		isBinding := slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return !u.Free })
 		if !isBinding { // a global unit or Pin=no does without it

@@ -155,7 +155,7 @@ func (j *judge) caveatsOf(a api.Application, units []record.UnitSummary) (all []
 
 // awaitsFailover reports whether the data of a unit is out of reach, and a copy will take over by itself.
 func (j *judge) awaitsFailover(name string) bool {
-	return slices.ContainsFunc(j.layout.VolumeGroups(), func(g record.VolumeGroup) bool {
+	return slices.ContainsFunc(j.layout.Groups, func(g record.VolumeGroup) bool {
 		return !j.isInReach(g.Machine) && slices.Contains(g.Units, name) && j.lossOf(g.Machine).data[name].Kind == caveatLastWrites
 	})
 }
@@ -277,7 +277,7 @@ func (j *judge) lossOf(machine string) *loss {
 	}
 	l := &loss{machine: machine, data: map[string]caveat{}, volumes: slices.Clone(j.Volumes)}
 	j.losses[machine] = l
-	for _, g := range j.layout.VolumeGroups() {
+	for _, g := range j.layout.Groups {
 		if g.Machine != machine || len(g.Volumes) == 0 {
 			continue
 		}
@@ -295,7 +295,7 @@ func (j *judge) lossOf(machine string) *loss {
 		if v.Machine != machine || v.Backup.ID == "" || j.layout.Coverage(v) != layout.CoveredInPlace {
 			continue
 		}
-		move, fate := j.recoveryOf(j.layout.VolumeGroups().For(v))
+		move, fate := j.recoveryOf(j.layout.Groups.For(v))
 		if fate.Kind != caveatRestore {
 			continue
 		}
@@ -343,7 +343,7 @@ func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 		}
 	}
 	i := slices.IndexFunc(points, func(p record.RecoveryPoint) bool { return p.Kind == record.PointBackup && p.Obstacle == "" })
-	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository().Address != ""
+	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository.Address != ""
 	for _, id := range j.layout.RankTargets(g) {
 		_, unfit := j.layout.CheckHolder(g, id)
 		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[record.ResticFact] != ""

@@ -1,4 +1,4 @@
-// Package backupfault has the values of registry.Backup.Cause and TestCause, which select the advice of a finding.
+// Package backupfault has the values of record.Backup.Cause and TestCause, which select the advice of a finding.
 // They are stored. An empty or unknown value gets a general advice.
 package backupfault
 

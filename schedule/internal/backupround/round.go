@@ -1,6 +1,6 @@
 // Package backupround asks a cluster for backups at once, and waits for them.
 //
-//  1. Start raises registry.Repository.Round.
+//  1. Start raises record.Repository.Round.
 //  2. The machines save and test the store and each volume, and note that number with each result.
 //  3. Wait reads the Progress until all results are there.
 package backupround
@@ -57,10 +57,10 @@ func Read(ctx context.Context, reg *recordstore.Registry, round int) (p Progress
 	if err != nil {
 		return p, err
 	}
-	if !l.Repository().IsOn() {
+	if !l.Repository.IsOn() {
 		return p, ErrOff
 	}
-	for _, g := range l.VolumeGroups() {
+	for _, g := range l.Groups {
 		if g.Epoch == "" { // the group has ended
 			continue
 		}
@@ -73,7 +73,7 @@ func Read(ctx context.Context, reg *recordstore.Registry, round int) (p Progress
 	if err := p.addInPlace(ctx, reg, l, round); err != nil {
 		return p, err
 	}
-	p.add("the store", l.Repository().Store, round)
+	p.add("the store", l.Repository.Store, round)
 	return p, nil
 }
 
@@ -154,6 +154,6 @@ func (p *Progress) err() error {
 
 // sourceFault returns why no backup of a group can have its last writes, or "".
 func sourceFault(l *layout.Layout, g record.VolumeGroup) string {
-	source, isKnown := l.Names()[g.Machine]
+	source, isKnown := l.Names[g.Machine]
 	return transition.WhyNoSnapshot(g, l.MachineName(g.Machine), isKnown && !source.Down)
 }

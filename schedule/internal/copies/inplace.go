@@ -60,7 +60,7 @@ func LastInPlace(all []restic.Snapshot, v record.Volume) (restic.Snapshot, error
 }
 
 // placeSaver is the job for one volume outside the pool. If several volumes belong together, the job of the first one
-// saves them all, see registry.Cache.InPlace. No unit stops, so only a time without writes gives a whole backup:
+// saves them all, see recordstore.Cache.InPlace. No unit stops, so only a time without writes gives a whole backup:
 //
 //  1. It waits until the stamp of the files stands still.
 //  2. It saves the files. restic skips those that are unchanged since the last whole backup.

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package copies does the work of one machine for the volume groups, see registry.VolumeGroup:
+// Package copies does the work of one machine for the volume groups, see record.VolumeGroup:
 //
 //	source.go       takes a snapshot after each change, and judges the holders
 //	holder.go       pulls snapshots

@@ -27,7 +27,7 @@ const (
 )
 
 // KeepPoints returns nil when each group that a new file of a unit may change has a point from before it. See
-// registry.Update.
+// record.Update.
 func (k *Keeper) KeepPoints(ctx context.Context, u record.Unit) error {
 	if level, err := k.Registry.Level(ctx); err != nil || level < epoch.PointLevel {
 		return err
@@ -145,7 +145,7 @@ func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g record.VolumeGroup)
 	return k.describeKept(epoch.Name(), parse(name))
 }
 
-// followUnits is the job of a source that keeps registry.VolumeGroup.Version up to date.
+// followUnits is the job of a source that keeps record.VolumeGroup.Version up to date.
 func (k *Keeper) followUnits(ctx context.Context, g record.VolumeGroup) error {
 	if level, err := k.level(ctx, g); err != nil || level < epoch.PointLevel {
 		return err

@@ -103,7 +103,7 @@ func InPlace(here []record.Volume, name string, coverageOf func(record.Volume) C
 	return CoveredInPlace, set
 }
 
-// BackupsOf is like [VolumeGroups.For], with [VolumeGroups.LastBackup]. It returns the zero value for a volume that
+// BackupsOf is like [record.VolumeGroups.For], with [record.VolumeGroups.LastBackup]. It returns the zero value for a volume that
 // gets no backups.
 func (l *Layout) BackupsOf(v record.Volume) record.VolumeGroup {
 	if coverage := l.Coverage(v); coverage != CoveredInPool && coverage != CoveredInPlace {

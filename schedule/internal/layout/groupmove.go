@@ -48,7 +48,7 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 		return m, record.Invalidf("the kept data is on %s, and can be restored only there", l.MachineName(kept.Machine))
 	case q.Kept != "" && !slices.ContainsFunc(kept.Volumes, unit.Volume{Name: q.Volume}.Overlaps):
 		return m, record.Invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
-	case q.Kept == "" && q.Cause == record.MoveRestore && l.Backups.Address == "":
+	case q.Kept == "" && q.Cause == record.MoveRestore && l.Repository.Address == "":
 		return m, record.Invalidf("the cluster has no backups, see: strake backup --help")
 	case isOutside && l.VolumesByName[q.Volume] == nil:
 		return m, record.Invalidf("no volume has the name %s, see: fleetctl volume list", q.Volume)
@@ -103,7 +103,7 @@ func (l *Layout) readerOfBackups(g record.VolumeGroup, from string) string {
 }
 
 // PlanGroupMove returns the move of a group to a machine, or to the best one if to is empty. An [*InvalidError]
-// tells why there is none. A restore also takes a result of [VolumeGroups.For] without an ID.
+// tells why there is none. A restore also takes a result of [record.VolumeGroups.For] without an ID.
 func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to string) (record.Move, error) {
 	m, err := l.gatherGroup(g)
 	m.Cause = cause
@@ -258,7 +258,7 @@ func (l *Layout) GroupDrains() (all []record.Move) {
 	return all
 }
 
-// RecoveryPoints is [VolumeGroup.RecoveryPoints] with the machines of the layout.
+// RecoveryPoints is [record.VolumeGroup.RecoveryPoints] with the machines of the layout.
 func (l *Layout) RecoveryPoints(g record.VolumeGroup, backups []record.RecoveryPoint) []record.RecoveryPoint {
 	return g.RecoveryPoints(backups, l.IsUp)
 }

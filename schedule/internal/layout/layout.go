@@ -1,3 +1,5 @@
+// Package layout derives from the records of a cluster what must stay together: ties, the homes of data, the backends of
+// services, and the plans for moves and recoveries. It does no I/O, and reads no clock.
 package layout
 
 import (
@@ -15,17 +17,8 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Repository returns the record of the backups.
-func (l *Layout) Repository() record.Repository { return l.Backups }
-
-// VolumeGroups returns the records that the layout was made with. [NewLayout] knows none.
-func (l *Layout) VolumeGroups() record.VolumeGroups { return l.Groups }
-
-// MachineName is like [Names.Of].
-func (l *Layout) MachineName(id string) string { return l.MachineNames.Of(id) }
-
 // Layout adds to the rules of [X-Fleet] what follows from the data and the ties of units. The engine,
-// the status and the explanations all use it, so that they agree. NewLayout takes these steps:
+// the status and the explanations all use it, so that they agree. New takes these steps:
 //
 //  1. A unit that has data gets a home: the machine of its volumes.
 //  2. Ties join units to groups, the strongest ties first. A tie is left out if it contradicts a rule
@@ -42,17 +35,17 @@ type Layout struct {
 
 	Sorted        []*Member // as given
 	Members       map[string]*Member
-	Machines      map[string]record.Machine  // by ID
-	MachineNames  record.Names               // including the machines that only a volume records
-	closed        map[string]bool            // see Cache.KeepsUnits
-	VolumesByName map[string][]record.Volume // by name
+	Machines      map[string]record.Machine // by ID
+	Names         record.Names              // including the machines that only a volume records
+	closed        map[string]bool           // see Cache.KeepsUnits
+	VolumesByName map[string][]record.Volume
 	below         map[string][]record.Volume // by each folder that contains them
 	on            map[string][]*Member       // by machine ID; the global units under ""
 
 	DownSince map[string]time.Time // by machine ID; it may lack machines that are down
 
-	Groups  record.VolumeGroups
-	Backups record.Repository
+	Groups     record.VolumeGroups
+	Repository record.Repository
 
 	ifLoaded *Layout                    // with all units launched; nil until needed
 	admitted map[string]map[string]bool // machine IDs by the rules of a unit
@@ -89,6 +82,9 @@ type group struct {
 	require, prefer *constraint.Expr // see steer; may be nil
 }
 
+// MachineName is like [record.Names.Of].
+func (l *Layout) MachineName(id string) string { return l.Names.Of(id) }
+
 // noMachine is a MachineID that no machine has.
 const noMachine = "the machine of its data"
 
@@ -99,7 +95,7 @@ func New(units []record.Unit, machines []record.Machine, volumes []record.Volume
 
 func NewNamed(units []record.Unit, machines []record.Machine, volumes []record.Volume, names record.Names) *Layout {
 	l := &Layout{
-		Members: make(map[string]*Member, len(units)), Machines: map[string]record.Machine{}, MachineNames: names,
+		Members: make(map[string]*Member, len(units)), Machines: map[string]record.Machine{}, Names: names,
 		VolumesByName: map[string][]record.Volume{}, below: map[string][]record.Volume{}, on: map[string][]*Member{}, admitted: map[string]map[string]bool{},
 	}
 	for _, m := range machines {
@@ -155,7 +151,7 @@ func NewNamed(units []record.Unit, machines []record.Machine, volumes []record.V
 func (l *Layout) AddRecords(groups record.VolumeGroups, repository record.Repository, keepsUnits func(machine string) bool) {
 	l.closed = map[string]bool{}
 	l.Groups = groups
-	l.Backups = repository
+	l.Repository = repository
 	for _, g := range l.Groups {
 		for _, name := range g.Units {
 			if m := l.Members[name]; m != nil {
@@ -167,9 +163,6 @@ func (l *Layout) AddRecords(groups record.VolumeGroups, repository record.Reposi
 		l.closed[id] = keepsUnits(id)
 	}
 }
-
-// Names returns the names of the machines. The map must not be modified.
-func (l *Layout) Names() record.Names { return l.MachineNames }
 
 func newMember(u record.Unit) *Member {
 	m := &Member{Unit: u, links: u.Profile.Links}
@@ -367,7 +360,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 	return s
 }
 
-// Affects reports whether Schedulable can differ from [Unit.Schedulable], or the unit has volumes.
+// Affects reports whether Schedulable can differ from [record.Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.Members[name]
 	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.Group != nil && (m.Group.tied || m.Group.require != nil || m.Group.prefer != nil || slices.ContainsFunc(m.Group.Members, (*Member).isTravelling)))
@@ -430,7 +423,7 @@ func (l *Layout) BlocksWayBack(name, machine string) bool {
 	return m != nil && m.Group != nil && machine != "" && slices.ContainsFunc(l.on[machine], (*Member).isTravelling) && !l.fits(m.Group, machine)
 }
 
-// Judge returns the verdict of [Judge] for each machine that should have a unit. If there is no such
+// Judge returns the verdict of [record.Judge] for each machine that should have a unit. If there is no such
 // machine, it returns one verdict with the reason.
 func (l *Layout) Judge(name string, states []record.UnitState) (all []record.Verdict) {
 	m := l.Members[name]

@@ -32,7 +32,7 @@ func (l *Layout) steer(g *group) {
 	}
 	among := func(operator string, ids []string) *constraint.Expr {
 		ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-		e, _ := constraint.Parse(fmt.Sprintf(`%s %s ("%s")`, record.IdLabel, operator, strings.Join(ids, `", "`))) // an ID with a quote goes without
+		e, _ := constraint.Parse(fmt.Sprintf(`%s %s ("%s")`, record.IDLabel, operator, strings.Join(ids, `", "`))) // an ID with a quote goes without
 		return e
 	}
 	if ready != nil {

@@ -222,7 +222,7 @@ func (c *Copies) read(ctx context.Context) (view, error) {
 	if c.groups == nil {
 		c.groups = map[string]bool{}
 	}
-	for _, g := range v.VolumeGroups() {
+	for _, g := range v.Groups {
 		c.groups[g.ID] = c.groups[g.ID] || g.Machine == c.Machine || g.Holder(c.Machine) != nil
 		if c.groups[g.ID] && g.Copies > 1 && len(g.Volumes) > 0 {
 			v.groups = append(v.groups, g)

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// The values of registry.UnitState.Outdated.
+// The values of record.UnitState.Outdated.
 const (
 	Silent = "is out of reach"
 	Behind = "has no current state"

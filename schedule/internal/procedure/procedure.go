@@ -1,4 +1,4 @@
-// Package procedure has the kinds of a registry.Move, and the phases of each kind. The engine follows the table, and
+// Package procedure has the kinds of a record.Move, and the phases of each kind. The engine follows the table, and
 // the machines look up their tasks there. The package does no I/O.
 package procedure
 
@@ -40,7 +40,7 @@ func KindOf(m record.Move) Kind {
 	return Plain
 }
 
-// Task is the work of registry.Move.Actor. In the phase "preparing", the target also gets the images of the units.
+// Task is the work of record.Move.Actor. In the phase "preparing", the target also gets the images of the units.
 type Task int
 
 // The tasks. The source does StopSource, and the target all others.

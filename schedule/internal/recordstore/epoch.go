@@ -42,7 +42,7 @@ func withSpare(copies []record.Volume, name, machine string) ([]record.Volume, i
 
 // AcceptVolume declares that the files on the machine to are the data of a volume that the machine from has by
 // its record. It copies and deletes nothing. If both machines are the same, the units start on all that it has, even
-// on nothing. Otherwise they go to the other machine with all volumes of [Layout.PlanVolumeMove], which must exist
+// on nothing. Otherwise they go to the other machine with all volumes of [layout.Layout.PlanVolumeMove], which must exist
 // there. It fails with an [*InvalidError] if a unit still writes them. A retry is safe.
 func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) error {
 	c, err := r.snapshot(ctx)

@@ -42,7 +42,7 @@ func (r *Registry) RequestRecovery(ctx context.Context, q record.Recovery) (reco
 	if q.DryRun {
 		volumes := slices.Concat(slices.Collect(maps.Values(l.VolumesByName))...)
 		m.Risks = record.RecoveryRisks(m, l.Groups, volumes, l.IsUp)
-		m.Risks = status.RelevantRisks(l.Backups, m.Risks)
+		m.Risks = status.RelevantRisks(l.Repository, m.Risks)
 		return m, nil
 	}
 	m.Batch = rand.Text()

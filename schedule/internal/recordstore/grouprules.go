@@ -182,3 +182,12 @@ func goBack(g *record.VolumeGroup, restore record.GroupMove) {
 		g.Holders[i].Filling = true
 	}
 }
+
+// maxPastEpochs bounds VolumeGroup.PastEpochs.
+const maxPastEpochs = 32
+
+// endEpoch notes that the present epoch is older than the next one.
+func endEpoch(g *record.VolumeGroup) {
+	all := append(slices.Clone(g.PastEpochs), g.Epoch)
+	g.PastEpochs = all[max(0, len(all)-maxPastEpochs):]
+}

@@ -27,7 +27,7 @@ func (c *Cache) Names() record.Names {
 	return names
 }
 
-// MachineName is like [Names.Of], without a copy of all names.
+// MachineName is like [record.Names.Of], without a copy of all names.
 func (c *Cache) MachineName(id string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

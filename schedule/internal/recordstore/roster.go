@@ -194,7 +194,7 @@ func (r *Registry) children(ctx context.Context, dir string) (map[string]kv.Node
 	return all, err
 }
 
-// MachineName is like [Names.Of], but reads only one key. Without the store, it returns the abbreviated ID.
+// MachineName is like [record.Names.Of], but reads only one key. Without the store, it returns the abbreviated ID.
 func (r *Registry) MachineName(ctx context.Context, id string) string {
 	ev, _ := r.read(ctx, r.keys.machineName(id), false)
 	return record.NameOf(ev.Node.Value, id)

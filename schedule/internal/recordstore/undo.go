@@ -70,7 +70,7 @@ func (r *Registry) recreate(ctx context.Context, v record.UnitVersion) error {
 // hasSeen reports whether the data of an undo has had a run. A point of release 0.4.0 has only its time for that.
 func hasSeen(m record.GroupMove, run record.JobRun) bool {
 	if m.Undo.Runs != nil {
-		return slices.Contains(m.Undo.Runs, run.Id())
+		return slices.Contains(m.Undo.Runs, run.ID())
 	}
 	return !run.Started.IsZero() && run.Started.Before(m.Time.Add(-record.MaxClockOffset))
 }

@@ -83,7 +83,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *layout.Layout, name, ma
 			}
 			isNew := !slices.ContainsFunc(copies, isHere)
 			if isNew {
-				copies = append(copies, record.Volume{Name: v.Name, Machine: machine, Host: l.MachineNames[machine].Name})
+				copies = append(copies, record.Volume{Name: v.Name, Machine: machine, Host: l.Names[machine].Name})
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
 			if isGivenUp {

@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// RequestVolumeMove asks the engine to move a volume between two machines, see [Layout.PlanVolumeMove].
+// RequestVolumeMove asks the engine to move a volume between two machines, see [layout.Layout.PlanVolumeMove].
 // It returns the Batch of the move, also if that is under way already, and "" if nothing is to do.
 func (r *Registry) RequestVolumeMove(ctx context.Context, name, from, to string) (batch string, err error) {
 	c, err := r.snapshot(ctx)
@@ -114,7 +114,7 @@ func (r *Registry) switchVolumes(ctx context.Context, l *layout.Layout, m record
 				return copies, err
 			}
 			moved := copies[i]
-			moved.Machine, moved.Host, moved.Users, moved.Epoch = m.To, l.MachineNames[m.To].Name, slices.Clone(moved.Users), next
+			moved.Machine, moved.Host, moved.Users, moved.Epoch = m.To, l.Names[m.To].Name, slices.Clone(moved.Users), next
 			forgetVolume(&copies[i])
 			return append(slices.DeleteFunc(copies, func(c record.Volume) bool { return c.Machine == m.To }), moved), nil
 		})

@@ -23,14 +23,14 @@ const (
 
 // groupBackupNotices returns the findings about the backups of a group.
 func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) []record.Notice {
-	if l.Backups.IsOn() {
+	if l.Repository.IsOn() {
 		return backupNotices(g.Backup, g.Volumes[0].Name, now)
 	}
-	if l.Backups.History.Drill {
+	if l.Repository.History.Drill {
 		return nil
 	}
-	advice := "Run: strake backup --to " + wording.ShellWord(cmp.Or(l.Backups.Address, "REPOSITORY"))
-	if l.Backups.Address != "" {
+	advice := "Run: strake backup --to " + wording.ShellWord(cmp.Or(l.Repository.Address, "REPOSITORY"))
+	if l.Repository.Address != "" {
 		advice += "\n  Add --env-file PATH if the repository needs a login."
 	}
 	return []record.Notice{{
@@ -43,20 +43,20 @@ func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) [
 
 // otherBackupNotices returns the findings about the backups of the store, and about the volumes outside the pool.
 func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
-	if l.Backups.History.Drill {
-		all = append(all, drillNotice(l.Backups.History.Confinement))
+	if l.Repository.History.Drill {
+		all = append(all, drillNotice(l.Repository.History.Confinement))
 	}
-	if !l.Backups.IsOn() {
+	if !l.Repository.IsOn() {
 		return all
 	}
-	if !l.Backups.KeyFetched {
+	if !l.Repository.KeyFetched {
 		all = append(all, record.Notice{
 			Code:   code.BackupNoKey,
 			Text:   "the cluster does not know that you have its recovery key, without which no backup can be restored",
 			Advice: "Run this, and keep the file outside the cluster: strake recovery-key >key",
 		})
 	}
-	if reason := l.Backups.ThinError; reason != "" {
+	if reason := l.Repository.ThinError; reason != "" {
 		all = append(all, record.Notice{
 			Code: code.BackupThinFailed,
 			Text: "old backups cannot be deleted, so the repository grows: " + reason,
@@ -65,7 +65,7 @@ func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 		})
 	}
 	all = append(all, inPlaceNotices(l, now)...)
-	return append(all, backupNotices(l.Backups.Store, "", now)...)
+	return append(all, backupNotices(l.Repository.Store, "", now)...)
 }
 
 // backupNotices returns the findings about the backup of a volume, or of the store if the name is empty.

@@ -43,7 +43,7 @@ func lostDataAdvice(l *layout.Layout, name string) string {
 		return v.Machine == machine && slices.Contains(volumes, v.Name) && l.Coverage(v) == layout.CoveredInPlace
 	}
 	all := l.Volumes()
-	if i := slices.IndexFunc(all, isSaved); i >= 0 && l.Backups.Address != "" {
+	if i := slices.IndexFunc(all, isSaved); i >= 0 && l.Repository.Address != "" {
 		lines = append(lines, "To go on with the last backup, run: fleetctl volume restore "+wording.ShellWord(all[i].Name))
 	}
 	lines = append(lines,

@@ -1,3 +1,5 @@
+// Package status judges the units and the data of a cluster, and makes findings of what is wrong. It does no I/O, and
+// reads no clock.
 package status
 
 import (
@@ -27,9 +29,9 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 	o := Overview{Layout: l, causes: len(causes)}
 	o.Notices = slices.Concat(causes, layoutNotices(l), outdatedTemplates(l))
 	o.States = all
-	o.Names = l.Names()
+	o.Names = l.Names
 	o.Groups = l.Groups
-	o.Repository = l.Backups
+	o.Repository = l.Repository
 	o.Machines = slices.SortedFunc(maps.Values(l.Machines), func(a, b record.Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]record.UnitState{}
 	for _, s := range all {

@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Cluster is the part of a registry.Cache that Holds reads.
+// Cluster is the part of a recordstore.Cache that Holds reads.
 type Cluster interface {
 	Units() []record.Unit
 	States(unit string) []record.UnitState

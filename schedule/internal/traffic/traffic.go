@@ -58,7 +58,7 @@ type Machine struct {
 	Public netip.Addr `json:"public,omitzero"`
 	// Gone is true if it is no longer registered. Its kernel may still answer for an address.
 	Gone bool `json:"gone,omitempty"`
-	// Unfit is true if it has a registry.Condition, and CannotServe if it has that one.
+	// Unfit is true if it has a record.Condition, and CannotServe if it has that one.
 	Unfit       bool `json:"unfit,omitempty"`
 	CannotServe bool `json:"cannotServe,omitempty"`
 }

@@ -33,7 +33,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Path is the route of a Copier, below [registry.Machine.Endpoint].
+// Path is the route of a Copier, below [record.Machine.Endpoint].
 const Path = "/strake/v1/volume"
 
 // silenceLimit ends a request whose source sends nothing. The source first lists all files.

@@ -14,7 +14,7 @@ type SavedSnapshot struct {
 	Name string
 	// Time is when the source has taken the snapshot, and Begin when the backup has begun.
 	Time, Begin time.Time
-	// Ahead is as in registry.Backup.
+	// Ahead is as in record.Backup.
 	Ahead time.Time
 	// Volumes is the number of volumes in the snapshot.
 	Volumes int

@@ -1,4 +1,4 @@
-// Package transition has the changes that the machines and the engine make to a registry.VolumeGroup. Each is a
+// Package transition has the changes that the machines and the engine make to a record.VolumeGroup. Each is a
 // pure function, which the caller passes to Registry.UpdateVolumeGroup. That checks the invariants before it writes.
 //
 //	group.go    the volumes, their copies, and kept data

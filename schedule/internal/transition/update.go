@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file has the rules for the recovery points from before updates, see registry.Update.
+// This file has the rules for the recovery points from before updates, see record.Update.
 
 const (
 	// PointLife is the time after which a point goes.
