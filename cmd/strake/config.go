@@ -126,6 +126,9 @@ func (cmd configCmd) Run() error {
 	if cmd.Level > kv.MaxLevel {
 		return fmt.Errorf("this version supports cluster levels up to %d", kv.MaxLevel)
 	}
+	if err := checkCandidate(); err != nil {
+		return err
+	}
 	c, err := loadConfig(cmd.File)
 	if err == nil {
 		_, err = c.userIDs()

@@ -41,7 +41,7 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 		d.log.Warn("failed to hide the receiver of alerts from local users", "err", err)
 	}
 	cfg := settings.node()
-	cfg.Program, cfg.Prepare, cfg.Logger = d, d.selfTrial, d.log
+	cfg.Program, cfg.Logger = d, d.log
 	cfg.Gateway.Users, err = settings.userIDs()
 	d.failures.Store(node.PartGateway, err) // a deleted user must not stop the machine
 	d.failures.Store(partOldSettings, settings.oldErr)
@@ -58,7 +58,6 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 		poweroff.Before(d.log, n.PreparePowerOff)
 		_ = n.Close(context.Background()) // Wait returns the error
 	})
-	// Not WatchdogSec= in strake.service: it would kill version 0.1.0 on a machine that goes back.
 	go func() { _ = service.WatchdogFor(context.WithoutCancel(ctx), d.log, time.Minute, n.Stalled) }()
 	return n.Wait()
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,22 +9,28 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // The files of a switch to another version.
 const (
 	// switchDir is the RuntimeDirectory of switchScript.
 	switchDir = "/run/strake-upgrade"
-	// judgeFile tells the new daemon that the script judges it.
+	// judgeFile tells a daemon of version 0.4.0 that the script judges it.
 	judgeFile = switchDir + "/judge"
 	// guardFile exists until the script has accepted or rejected the new version.
 	guardFile    = serviceFile + ".d/upgrade.conf"
 	baselineFile = "/run/strake-upgrade.json"
 	// failureFile has the reason of the last rollback.
 	failureFile = "/run/strake-upgrade.failed"
+	// candidateSuffix ends the path of the new program until the switch. All versions use it.
+	candidateSuffix = ".new"
 )
 
 // switchScript replaces the program $1. It runs outside of strake.service. The old program judges the
@@ -76,29 +83,42 @@ func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader)
 	if err := checkFinal(); err != nil {
 		return err
 	}
-	if err := writeProgram(path+".new", content); err != nil {
+	if err := writeProgram(path+candidateSuffix, content); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil && !isSwitching() {
-			err = errors.Join(err, os.RemoveAll(guardFile), os.RemoveAll(path+".new"), os.RemoveAll(path+".old"))
+			err = errors.Join(err, os.RemoveAll(guardFile), os.RemoveAll(path+candidateSuffix), os.RemoveAll(path+".old"))
 		}
 	}()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	if err := execute(ctx, path+".new", "config"); err != nil {
+	if err := execute(ctx, path+candidateSuffix, "config"); err != nil {
 		return fmt.Errorf("the new version does not run there: %w", err)
 	}
-	if level := max(c.Identity().Level(), 1); execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
-		if err := c.CheckDowngrade(ctx, 0); err != nil {
-			return err
-		}
+	clusterLevel := c.Identity().Level()
+	if err := execute(ctx, path+candidateSuffix, "config", fmt.Sprint("--level=", clusterLevel)); err != nil {
+		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", clusterLevel)
 	}
 	if err := d.prepareSwitch(ctx, c); err != nil {
 		return err
 	}
 	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
 		"--property=RuntimeDirectory="+filepath.Base(switchDir), "sh", "-c", switchScript, "sh", path)
+}
+
+// checkCandidate returns an error if an upgrade is about to switch to this program, and the machine still needs version
+// 0.4.0. The daemon of each version runs "config" with the new program, so that an earlier one stops its upgrade, too.
+func checkCandidate() error {
+	path, err := os.Executable()
+	if err != nil || !strings.HasSuffix(path, "/strake"+candidateSuffix) {
+		return nil
+	}
+	id, err := trust.Load(stateDir)
+	if err != nil {
+		return ignoreNotExist(err)
+	}
+	return cmp.Or(level.CheckBase(id.Level()), quadlet.CheckDir(quadlet.DefaultDir))
 }
 
 // prepareSwitch writes the files for the trial and for the way back.

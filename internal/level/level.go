@@ -1,5 +1,20 @@
 // Package level names the cluster levels that several capabilities ask for. kv.MaxLevel lists all levels.
 package level
 
-// SafeDefaults is the first level at which all machines know the options and records of version 0.5.0.
-const SafeDefaults = 7
+import "fmt"
+
+const (
+	// Base is the level of version 0.4.0, the oldest one that this version runs beside. A node starts only its store
+	// below it, so the other parts need not ask for it.
+	Base = 6
+	// SafeDefaults is the first level at which all machines know the options and records of version 0.5.0.
+	SafeDefaults = 7
+)
+
+// CheckBase returns an error with the next step if a cluster is below Base.
+func CheckBase(clusterLevel int) error {
+	if clusterLevel >= Base {
+		return nil
+	}
+	return fmt.Errorf("the cluster has level %d, and this version needs level %d: upgrade all machines to version 0.4.0 first", clusterLevel, Base)
+}

@@ -97,8 +97,6 @@ type Config struct {
 
 	// Program lets [Client.Upgrade] replace your program. Default: the node refuses upgrades.
 	Program Program
-	// Prepare is called once when the store answers, before the node touches a unit. Default: nothing.
-	Prepare func(context.Context, *Client)
 	// Progress gets a line for each long step of a call, such as "Removing m2". Default: nothing.
 	Progress func(step string)
 	// Notify gets a sentence for each result of Init that the operator should know, such as the choice of another
@@ -109,6 +107,7 @@ type Config struct {
 
 	checkCgroup func(ctx context.Context, cgroup string) error // set by Open
 	isDaemon    bool                                           // set by Open
+	beforeAgent func()                                         // tests delay the agent with it
 	found       foundNetwork                                   // set by enter and Connect
 	notes       []string                                       // for Notify, at the end of enter
 }

@@ -17,6 +17,9 @@ func SetCatchUpTime(c *Client, limit time.Duration) time.Duration {
 	return former
 }
 
+// DelayAgent makes a node wait between the first answer of the store and the start of its agent.
+func DelayAgent(c *Config, delay time.Duration) { c.beforeAgent = func() { time.Sleep(delay) } }
+
 // RunOSUpdatesWithoutBus is RunOSUpdates for the fake clock, which a connection to D-Bus would stop.
 func RunOSUpdatesWithoutBus(ctx context.Context, cfg Config, o OSConfig) error {
 	return runOSUpdates(ctx, cfg, o, func(ctx context.Context, agent *rollout.Agent) error {

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/internal/clustertest"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
 )
@@ -38,15 +37,6 @@ func TestForceLeaveEndsANodeThatCannotHandOver(t *testing.T) {
 		if must(a.ForceLeave(ctx)) {
 			t.Error("the last machine counts as removed, although it has the only copy of the store")
 		}
-	})
-}
-
-func TestAVersionBelowTheClusterLevelIsRefused(t *testing.T) {
-	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
-		a := start(t, config(t, "a"), nil)
-		check(a.CheckDowngrade(t.Context(), kv.MaxLevel))
-		wantError(t, a.CheckDowngrade(t.Context(), kv.MaxLevel-1), "too old for cluster level")
 	})
 }
 

@@ -78,10 +78,13 @@ type Node struct {
 	failures map[Part]string // guarded by mu
 }
 
+// waitsForStore is the failure of PartAgent from the start until the machine is registered.
+const waitsForStore = "waiting for the store"
+
 // Open starts the machine in cfg.Dir. If there is none, it calls [Init] first. A restart needs no quorum,
 // and Open does not wait for one: see [Client.Ready]. The context limits only the call.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
-	n := &Node{done: make(chan struct{}), networkSettled: make(chan struct{}, 1), failures: map[Part]string{PartAgent: "waiting for the store"}}
+	n := &Node{done: make(chan struct{}), networkSettled: make(chan struct{}, 1), failures: map[Part]string{PartAgent: waitsForStore}}
 	n.drill.begun = make(chan struct{})
 	var err error
 	cfg.isDaemon = true
@@ -235,6 +238,9 @@ func (n *Node) run(ctx context.Context) error {
 	tasks.Go(func() error { return n.watchAddress(ctx) })
 	store.Go(func() { n.cluster.Run(storeCtx) })
 	store.Go(func() { n.grants.Follow(storeCtx) })
+	if n.awaitBaseLevel(ctx) != nil {
+		return tasks.Wait()
+	}
 	if n.cfg.Services { // the floating addresses would expire while the other parts wait for a quorum in their stop
 		store.Go(func() { n.router.Run(storeCtx) })
 	}

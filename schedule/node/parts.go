@@ -196,8 +196,8 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 	if n.awaitStore(ctx) != nil || n.learnOfDrill(ctx) != nil {
 		return
 	}
-	if n.cfg.Prepare != nil {
-		n.cfg.Prepare(ctx, n.Client)
+	if n.cfg.beforeAgent != nil {
+		n.cfg.beforeAgent()
 	}
 	start(withStore)
 	n.awaitSubnet(ctx)

@@ -266,7 +266,7 @@ func TestARestartOnAFarNetworkKeepsAllStates(t *testing.T) {
 				c.wantCalm(fmt.Sprint("restart of machine ", i, " at the timing ", timing), func() {
 					check(c.nodes[i].Close(limited(t)))
 					time.Sleep(time.Second)
-					c.configs[i].Prepare = func(context.Context, *node.Client) { time.Sleep(2 * time.Second) } // as for the subnet
+					node.DelayAgent(&c.configs[i], 2*time.Second) // as for the subnet
 					c.nodes[i] = open(c.on(i), c.configs[i])
 					time.Sleep(timing + 20*time.Second)
 				})

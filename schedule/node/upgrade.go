@@ -11,12 +11,15 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Program is the program that runs a node. It knows how it is installed.
@@ -25,29 +28,8 @@ type Program interface {
 	// level waits while the report has Switching or a failure of PartUpgrade.
 	Describe(r *Report)
 	// Replace starts a switch to the file in content, and returns before the restart. The switch should
-	// go back unless the new version passes [Client.Trial]. For an older version, see [Client.CheckDowngrade].
+	// go back unless the new version passes [Client.Trial].
 	Replace(ctx context.Context, c *Client, content io.Reader) error
-}
-
-// CheckDowngrade returns an error unless a version can take over this machine. maxLevel is the highest cluster
-// level that the version supports, or 0 for version 0.1.0.
-func (c *Client) CheckDowngrade(ctx context.Context, maxLevel int) error {
-	if level := c.id.Level(); level > maxLevel {
-		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
-	}
-	if maxLevel > 0 {
-		return nil
-	}
-	s, err := c.Status(ctx)
-	isHere := func(s record.UnitState) bool { return s.Machine == c.id.Self().ID }
-	for _, u := range s.Fleet.Units {
-		for _, v := range u.Profile.Volumes {
-			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isHere) {
-				return fmt.Errorf("that version would start %s without the data of %s: to go back anyway, unload the unit first", u.Name, v.Source)
-			}
-		}
-	}
-	return cmp.Or(err, s.StoreErr)
 }
 
 type levelHolder struct {
@@ -75,7 +57,8 @@ type UpgradeOptions struct {
 }
 
 // Upgrade installs a file as the [Program] of the machines, and returns the cluster's level afterwards.
-// A retry is safe. It takes these steps for each machine that runs another file:
+// A retry is safe. It changes nothing if the cluster is older than version 0.4.0, or if a unit has its data in memory.
+// It takes these steps for each machine that runs another file:
 //
 //  1. Check that all other members of the store are healthy, so that a restart keeps the quorum.
 //  2. Send the file to Program.Replace, which restarts the node.
@@ -90,6 +73,9 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 	if len(machines) < len(o.Only) {
 		return cluster.Level{}, errors.New("--only names a machine that is not in the cluster, see strake status")
 	}
+	if err := c.checkUpgrade(ctx); err != nil {
+		return cluster.Level{}, err
+	}
 	if o.Done == nil {
 		o.Done = func(trust.Machine, Report, Report) {}
 	}
@@ -102,12 +88,34 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 	return c.awaitLevel(ctx)
 }
 
+// checkUpgrade returns an error if the cluster still needs version 0.4.0.
+func (c *Client) checkUpgrade(ctx context.Context) error {
+	if err := level.CheckBase(c.id.Level()); err != nil {
+		return fmt.Errorf("%w\nNothing has changed. Run \"strake upgrade\" with the program of 0.4.0, and remove the machines that are lost", err)
+	}
+	states, err := c.registry.States(ctx, "")
+	if err != nil {
+		return err
+	}
+	var inMemory []string
+	for _, s := range states {
+		if s.State.WarningCode == code.DataInMemory {
+			inMemory = distinct.Append(inMemory, s.Unit)
+		}
+	}
+	if inMemory == nil {
+		return nil
+	}
+	const format = "the data of %s is still in memory, and this version would lose it\nNothing has changed. To move it to disk, run: fleetctl restart %s"
+	return fmt.Errorf(format, strings.Join(inMemory, ", "), strings.Join(inMemory, " "))
+}
+
 // awaitLevel gives the cluster a moment to raise its level.
-func (c *Client) awaitLevel(ctx context.Context) (level cluster.Level, err error) {
+func (c *Client) awaitLevel(ctx context.Context) (l cluster.Level, err error) {
 	waiting, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	_ = wait.Until(waiting, func() error {
-		if level, err = c.cluster.Level(ctx); level.Next > level.Current {
+		if l, err = c.cluster.Level(ctx); l.Next > l.Current {
 			return errors.New("held back")
 		}
 		return err
@@ -115,7 +123,7 @@ func (c *Client) awaitLevel(ctx context.Context) (level cluster.Level, err error
 	if err != nil {
 		err = fmt.Errorf("the machines are upgraded, but the store does not answer: %w", err)
 	}
-	return level, err
+	return l, err
 }
 
 func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, done func(m trust.Machine, before, after Report)) error {
@@ -156,10 +164,10 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 		return fmt.Errorf("%w; the machine completes its trial by itself, see strake status", context.Cause(ctx))
 	}
 	if err == nil {
-		if now.Program != hash && now.RolledBack == "" && old.MaxLevel > 0 {
+		if now.Program != hash && now.RolledBack == "" {
 			err = errors.New("the file has passed its trial, but the daemon is another program")
 		} else if now.Program != hash {
-			err = fmt.Errorf("the new version %s, and the old one runs again", cmp.Or(now.RolledBack, "failed to start"))
+			err = fmt.Errorf("the new version %s, and the old one runs again", now.RolledBack)
 		}
 		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), s.Fleet.Baseline()}))
 	}
@@ -191,30 +199,20 @@ func (c *Client) confirm(ctx context.Context, m trust.Machine, before Baseline) 
 func (c *Client) awaitSwitch(ctx context.Context, m trust.Machine, old Report) (now Report, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 7*time.Minute)
 	defer cancel()
-	var onTrial Report // the last report of the new version
+	hasBegunTrial := false
 	err = wait.Until(ctx, func() (err error) {
 		now, err = c.checkReady(ctx, m)
-		if now.Switching && now.Program != old.Program {
-			if onTrial.Program == "" {
-				c.cfg.Progress("Checking that the parts and the units still work")
-			}
-			onTrial = now
+		if now.Switching && now.Program != old.Program && !hasBegunTrial {
+			c.cfg.Progress("Checking that the parts and the units still work")
+			hasBegunTrial = true
 		}
-		if err == nil && (now.PID == old.PID && onTrial.Program == "" || now.Switching) {
+		if err == nil && (now.PID == old.PID && !hasBegunTrial || now.Switching) {
 			err = errors.New("the restart is not complete")
 		}
 		return err
 	})
 	if err == nil && now.Failures[PartUpgrade] != "" {
 		err = errors.New(now.Failures[PartUpgrade])
-	}
-	if old.MaxLevel > 0 {
-		return now, err
-	}
-	for _, p := range old.workingParts() { // version 0.1.0 gives no reason
-		if reason := onTrial.Failures[p]; reason != "" && now.RolledBack == "" {
-			now.RolledBack = fmt.Sprintf("failed its trial (%s: %s)", p, reason)
-		}
 	}
 	return now, err
 }

@@ -34,6 +34,8 @@ const (
 	keptDir      = ".kept"
 	addressesDir = ".addresses"
 	unshipped    = "local" // in place of V, for a file that the container has created
+	// replacedSuffix marks a folder that version 0.4.0 was replacing by its copy from memory at a power cut.
+	replacedSuffix = ".rescue-old"
 )
 
 // unpacked is a unit with its files.
@@ -188,7 +190,7 @@ func (r *Runner) openData(change func(dataDir) error) error {
 //
 // KeepsFiles is the exception.
 func (d dataDir) update(folder string, content map[string]shipped) error {
-	if _, err := d.Lstat(folder + replacedSuffix); err == nil && !d.exists(folder) { // a rescue has lost power
+	if _, err := d.Lstat(folder + replacedSuffix); err == nil && !d.exists(folder) {
 		if err := d.Rename(folder+replacedSuffix, folder); err != nil {
 			return err
 		}

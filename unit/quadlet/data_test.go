@@ -3,8 +3,6 @@
 package quadlet_test
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -112,47 +110,23 @@ func TestModesAndEmptyFoldersTravel(t *testing.T) {
 	}
 }
 
-func TestDataOfTheFirstFormatIsRescued(t *testing.T) {
+func TestARecordOfTheFirstFormatIsRefusedAndKeepsItsData(t *testing.T) {
 	b := newBench(t)
-	f, err := quadlet.Bundle(files("-- notes.container --\n"+notes+"-- data/a --\n1\n-- data/b --\n1"), "notes.container")
-	b.must(err)
-	service, err := unit.Parse([]byte("[Service]\nExecStart=/bin/sleep 1000"))
-	b.must(err)
-	b.must(errors.Join(b.services.Load(t.Context(), unit.Unit{Name: "notes.service", File: service}), b.services.Start(t.Context(), "notes.service")))
-	hash, err := json.Marshal(f.Hash())
-	b.must(err)
-	old := "notes.container/" + f.Hash().Short()
-	b.must(os.CopyFS(b.cfg.Dir, files(fmt.Sprintf(`-- notes.container.json --
-{"Hash":%s,"Main":"notes.service","Containers":["notes.service"],"Shared":null}
--- %s/notes.container --
-%s
--- %[2]s/data/a --
-1
--- %[2]s/data/b --
-mine
--- .data --
-a file in place of the directory, as if the disk had failed`, hash, old, notes))))
-
-	b.open()
-	if states, err := b.States(t.Context()); err != nil || !strings.Contains(states[0].Warning, "a reboot would lose it") {
-		t.Errorf("without a disk: got %+v, %v, want a warning", states, err)
+	b.must(quadlet.CheckDir(b.cfg.Dir))
+	b.must(os.CopyFS(b.cfg.Dir, files(`-- notes.container.json --
+{"Main":"notes.service","Containers":["notes.service"],"Shared":null}
+-- notes.container/0123456/data/b --
+mine`)))
+	_, errOpen := quadlet.Open(t.Context(), b.cfg)
+	for _, err := range []error{quadlet.CheckDir(b.cfg.Dir), errOpen} {
+		const want = "with version 0.4.0 on this machine, run: fleetctl restart notes.container"
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
-	if err := b.ship("a=2 b=1"); err == nil || !strings.Contains(err.Error(), "its data is still in") {
-		t.Errorf("without a disk: Load returns %v", err)
+	if text, err := os.ReadFile(filepath.Join(b.cfg.Dir, "notes.container/0123456/data/b")); strings.TrimSpace(string(text)) != "mine" {
+		t.Errorf("got %q, %v, want the file of the container", text, err)
 	}
-
-	b.must(os.Remove(b.dataPath("")))
-	b.must(os.CopyFS(b.dataPath("notes.container"), files("-- data/b --\nfrom an earlier upgrade")))
-	b.must(b.services.Load(t.Context(), unit.Unit{Name: "notes.service", File: service}))
-	b.must(b.services.Start(t.Context(), "notes.service"))
-	b.open()
-	if states, err := b.States(t.Context()); err != nil || !strings.Contains(states[0].Warning, b.dataPath(".kept")) {
-		t.Errorf("with other data on the disk: got %+v, %v, want a warning that names its new place", states, err)
-	}
-	b.must(b.Prepare(t.Context(), unit.Unit{Name: "notes.container", File: f}, nil))
-	b.must(os.WriteFile(filepath.Join(b.cfg.Dir, old, "data/c"), []byte("late"), 0o600))
-	b.must(b.ship("a=2 b=1"))
-	b.wantFiles("after the rescue", "notes.container/data", "a=2 b=mine c=late")
 }
 
 func TestDataFromElsewhereStaysAsItIs(t *testing.T) {

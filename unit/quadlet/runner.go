@@ -17,6 +17,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/netip"
 	"os"
@@ -94,7 +95,6 @@ type Runner struct {
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
-	rescued []string                     // folders that a rescue writes; guarded by files
 
 	addresses sync.Mutex // held while the addresses on networks change; locked after files, and before mu
 
@@ -159,24 +159,49 @@ func (r *Runner) findUnits(ctx context.Context) error {
 	if err := os.MkdirAll(r.cfg.Dir, 0o700); err != nil { // the files can contain passwords
 		return err
 	}
-	records, err := filepath.Glob(r.recordFile("*"))
+	found, err := readRecords(r.cfg.Dir)
+	maps.Copy(r.units, found)
+	return err
+}
+
+// CheckDir returns the error with which Open would refuse the units that an earlier Runner has left in a Config.Dir.
+// It changes nothing.
+func CheckDir(dir string) error {
+	_, err := readRecords(dir)
+	return err
+}
+
+// readRecords returns the loaded Quadlet files by name. It refuses a record of format 0: its unit writes its relative
+// folders below dir, and the next Load would delete them.
+func readRecords(dir string) (map[string]*quadlet, error) {
+	paths, err := filepath.Glob(filepath.Join(dir, "*"+recordSuffix))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	for _, path := range records {
+	units := map[string]*quadlet{}
+	var tooOld []string
+	for _, path := range paths {
 		text, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) { // another process has unloaded the unit
+			continue
+		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		name, q := strings.TrimSuffix(filepath.Base(path), recordSuffix), &quadlet{}
 		if json.Unmarshal(text, q) != nil { // Load was interrupted
 			continue
 		}
-		if r.units[name] = q; q.Format == 0 {
-			q.rescueErr = r.beginRescue(ctx, name, q)
+		units[name] = q
+		if q.Format == 0 {
+			tooOld = append(tooOld, name)
 		}
 	}
-	return nil
+	if tooOld != nil {
+		const format = "version 0.1.0 has loaded %s, whose data may be in memory: with version 0.4.0 on this machine, run: fleetctl restart %s"
+		return nil, fmt.Errorf(format, strings.Join(tooOld, ", "), strings.Join(tooOld, " "))
+	}
+	return units, nil
 }
 
 // Load implements [unit.Runner]. It refuses a Quadlet file that Podman rejects. It also refuses it if
@@ -202,9 +227,6 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	q.source = u
 	r.upgradePrivatePorts(u, q)
 	states, err := r.runner.States(ctx)
-	if err == nil && q.inMemory != nil {
-		err = r.changeData(unpack(u), dataDir.noteShipped)
-	}
 	if err == nil {
 		err = writeSecrets(q.Secrets, secrets)
 	}
@@ -214,8 +236,6 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	isCurrent := slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) && maps.Equal(q.Images, r.imagesFor(u))
 	isCurrent = isCurrent && q.Definition == q.definitionWith(secrets)
 	switch {
-	case q.Format == 0 && q.isRunning(states):
-		return nil
 	case isCurrent && q.isRunning(states): // an upgrade does not touch a running unit
 		return nil
 	case isCurrent && q.Format >= recordFormat && r.hasItsAddresses(u, q) && r.publishesAsBefore(u, q):
@@ -312,17 +332,6 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	}
 	if err := r.preparePodman(ctx, u.Name, q, services, containers); err != nil {
 		return nil, err
-	}
-	if old != nil && old.inMemory != nil {
-		if old.isRunning(states) {
-			return nil, errors.New("its data is in memory: stop it first")
-		}
-		if err := r.finishRescue(ctx, u.Name, old); err != nil {
-			return nil, err
-		}
-		if err := r.runner.Unload(ctx, rescueName(u.Name)); err != nil {
-			return nil, err
-		}
 	}
 	if err := r.install(u.Name, q, b); err != nil {
 		return nil, err

@@ -42,8 +42,6 @@ type quadlet struct {
 	Lasting     bool         `json:",omitempty"`
 	Secrets     []secretCopy `json:",omitempty"`
 	SecretNames []string     `json:",omitempty"` // from Prepare
-	// Kept is a directory to which the rescue has moved other data of the unit's folders.
-	Kept string `json:",omitempty"`
 	// HasNames is true if containers on other machines look up the address of the unit.
 	HasNames bool `json:",omitempty"`
 	// Images has REPOSITORY@DIGEST for the names of images.
@@ -67,8 +65,6 @@ type quadlet struct {
 
 	pinned    map[string]string // YAML files with these images, by name
 	source    unit.Unit         // zero until Load or Prepare; guarded by Runner.files
-	inMemory  []string          // folders with data below Config.Dir, see beginRescue
-	rescueErr error             // from beginRescue
 	unloading bool              // guarded by Runner.mu
 	stopped   bool              // the unit has not run since Stop; guarded by Runner.mu
 
@@ -86,7 +82,7 @@ type quadlet struct {
 	privateErr error      // why the present run has no private address; guarded by Runner.mu
 }
 
-// recordFormat is the Format of new records. Format 0 has only Hash, Main, Containers and Shared.
+// recordFormat is the Format of new records. Open refuses Format 0.
 // The services of Format 1 do not create their networks and volumes again, see addRecreation.
 const recordFormat = 2
 
@@ -144,16 +140,7 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		q.since, q.restarts = state.Since, state.Restarts
 		q.run.Add(1)
 	}
-	if q.rescueErr != nil {
-		state.WarningCode = code.DataInMemory
-		state.Warning = "its data is only in memory, and a reboot would lose it: " + q.rescueErr.Error()
-	} else if q.inMemory != nil {
-		state.WarningCode = code.DataInMemory
-		state.Warning = strings.Join(q.inMemory, ", ") + " is in memory, with a copy on disk every 5 seconds; the next restart of the unit moves it to disk"
-		if q.Kept != "" {
-			state.Warning += "; a second set of this data is in " + q.Kept + ": compare the two"
-		}
-	} else if paths := q.fleeting.Load(); paths != nil && *paths != nil {
+	if paths := q.fleeting.Load(); paths != nil && *paths != nil {
 		state.WarningCode = code.DataFleeting
 		state.Warning = "each stop deletes the data in " + strings.Join(*paths, ", ") + ", for which only its image has a volume"
 		if q.Definition != "" {
@@ -250,9 +237,6 @@ func (r *Runner) removeUnloaded(ctx context.Context, services []unit.State) {
 	})
 	r.mu.Unlock()
 	for name, q := range unloaded {
-		if r.finishRescue(ctx, name, q) != nil {
-			continue // the next Load of the unit reports the error
-		}
 		r.mu.Lock()
 		delete(r.units, name)
 		r.mu.Unlock()

@@ -73,7 +73,7 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 func (r *Runner) VolumePath(ctx context.Context, v unit.Volume) (string, error) {
 	switch {
 	case v.IsFolder():
-		return filepath.Join(r.cfg.DataDir, v.Name), r.checkOnDisk()
+		return filepath.Join(r.cfg.DataDir, v.Name), nil
 	case filepath.IsAbs(v.Name):
 		return v.Name, nil
 	}
@@ -114,22 +114,7 @@ func (r *Runner) withVersions(v unit.Volume, use func(map[string]version)) error
 	}
 	r.files.Lock()
 	defer r.files.Unlock()
-	if err := r.checkOnDisk(); err != nil {
-		return err
-	}
 	return r.openData(func(d dataDir) error { use(d.versions); return nil })
-}
-
-// checkOnDisk returns an error while the folders of Config.DataDir may be behind, see rescue.go.
-func (r *Runner) checkOnDisk() error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for name, q := range r.units {
-		if q.inMemory != nil {
-			return fmt.Errorf("%s has data in memory: restart it first", name)
-		}
-	}
-	return nil
 }
 
 var errMountedByPodman = errors.New("podman mounts it from a device or a driver, so it cannot be copied")

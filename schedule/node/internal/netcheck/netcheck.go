@@ -14,7 +14,7 @@
 //	   <──────────────────────── what it has reached
 //
 // The newcomer must reach each port that the inviter reaches. So a machine that is down keeps no other one from
-// joining. An earlier version has no Inviter; the newcomer then tests only its own way to that machine.
+// joining.
 package netcheck
 
 import (

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -57,9 +56,14 @@ type Result struct {
 	Notes []string
 }
 
-// errNoInviter means that the other machine takes no part in the test: it runs an earlier version, or refuses the
-// token. The join itself tells which, because it also answers a machine that it has admitted before.
-var errNoInviter = errors.New("the machine does not answer the test of the network")
+var (
+	// errRefused means that the other machine refuses the token. The join itself decides then, because it also answers
+	// a machine that it has admitted before.
+	errRefused = errors.New("the machine refuses the token")
+	// errNoInviter means that the other machine lacks DescribePath.
+	errNoInviter = errors.New("the cluster runs a version before 0.4.0\n" +
+		"Upgrade all its machines to version 0.4.0 first, or join with the version that it runs")
+)
 
 const vpnAdvice = "put all machines into one VPN, and give each its address there with --address"
 
@@ -70,9 +74,6 @@ type check struct {
 	cluster   description
 	network   overlay.NetworkConfig // zero if the cluster has none
 	result    Result
-
-	mu     sync.Mutex
-	remote trust.Machine // the inviter as its connection shows it; guarded by mu
 }
 
 // Check tests the network. Its error names the fault, and has the next step after the first line.
@@ -82,32 +83,12 @@ func (n Newcomer) Check(ctx context.Context) (Result, error) {
 	defer c.transport.CloseIdleConnections()
 	err := c.post(ctx, DescribePath, request{}, &c.cluster)
 	switch {
-	case errors.Is(err, errNoInviter):
-		err = c.checkOneWay(ctx)
+	case errors.Is(err, errRefused):
+		err = nil
 	case err == nil:
 		err = c.checkBothWays(ctx)
 	}
 	return c.result, err
-}
-
-func (c *check) checkOneWay(ctx context.Context) error {
-	c.mu.Lock()
-	inviter := c.remote
-	c.mu.Unlock()
-	c.cluster = description{Inviter: inviter, Machines: []trust.Machine{inviter}}
-	c.note("%s runs an earlier version, so only the TCP ports from here to there are checked. See: strake status", inviter.Name)
-	if err := c.checkFirewall(0); err != nil {
-		return err
-	}
-	attempts := dialAll(ctx, c.cluster.Machines, c.Ports)
-	var needed []netip.AddrPort
-	for to, a := range attempts {
-		// A spare of version 0.1.0 does not listen at the ports of the store.
-		if to.Port() == c.Ports[0] || !errors.Is(a.err, syscall.ECONNREFUSED) {
-			needed = append(needed, to)
-		}
-	}
-	return c.judgeMachines(ctx, attempts, needed)
 }
 
 func (c *check) checkBothWays(ctx context.Context) error {
@@ -335,8 +316,10 @@ func (c *check) post(ctx context.Context, path string, asked request, result any
 	switch {
 	case response.StatusCode == http.StatusOK && response.Header.Get("Content-Type") == "application/json":
 		return json.Unmarshal(body, result)
-	case path == DescribePath && response.StatusCode < http.StatusInternalServerError:
+	case path == DescribePath && response.StatusCode == http.StatusNotFound:
 		return errNoInviter
+	case path == DescribePath && response.StatusCode == http.StatusForbidden:
+		return errRefused
 	}
 	return fmt.Errorf("%s responds with %s: %s", c.Address, response.Status, bytes.TrimSpace(body))
 }
@@ -358,21 +341,7 @@ func (c *check) connect(ctx context.Context, network, address string) (net.Conn,
 		}
 		return nil, fmt.Errorf("connect to %s: %w", address, err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.remote = machineOf(conn.ConnectionState().PeerCertificates[0], plain.RemoteAddr())
 	return conn, nil
-}
-
-// machineOf returns the name and the address that a machine has in its cluster. The certificate of a join key has
-// neither, and the address of the connection stands for both.
-func machineOf(cert *x509.Certificate, remote net.Addr) trust.Machine {
-	addr := remote.(*net.TCPAddr).AddrPort().Addr()
-	if len(cert.IPAddresses) == 1 {
-		addr, _ = netip.AddrFromSlice(cert.IPAddresses[0])
-	}
-	addr = addr.Unmap()
-	return trust.Machine{Name: cmp.Or(cert.Subject.CommonName, addr.String()), Addr: addr}
 }
 
 // tcpPorts returns a text such as "TCP ports 2379, 2380".
