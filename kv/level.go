@@ -9,17 +9,18 @@ import (
 )
 
 // MaxLevel is the highest cluster level that this version supports. A cluster uses the commands,
-// records and unit options of a level only when all its machines support the level.
+// records and unit options of a level only when all its machines support the level. The store opens the data of
+// each level. Units need level 6 or higher, except beside fleet 1.0, whose machines count as level 0.
 //
-//	0  version 0.1.0
-//	1  new unit options, and stored moves; log entries, data directories and backups name their level
-//	2  leases
-//	3  services: the unit options AtMostOnce=, Expose= and Host=, and moves that start first
-//	4  the key space of the v3 API
-//	5  a member may store a part of a log entry
-//	6  recovery points from before rollouts; a restored cluster has its own history of backups;
-//	   members compare their hashes
-//	7  the options and records behind the safe defaults, such as backups of each volume
+//	level  version  what it adds
+//	0      0.1.0
+//	1      0.2.0    log entries, data directories and backups name their level; witnesses
+//	2      0.2.0    leases
+//	3      0.2.0    nothing in the store
+//	4      0.2.0    the key space of the v3 API
+//	5      0.3.0    a member may store a part of a log entry
+//	6      0.4.0    members compare their hashes; the timing; all unit options and records up to this version
+//	7      0.5.0    the options and records behind the safe defaults, such as backups of each volume
 const MaxLevel = 7
 
 // V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.

@@ -56,24 +56,6 @@ func (f *File) WithFiles(files map[string]string) (*File, error) {
 	return with, nil
 }
 
-// sectionLevel is the cluster level that the sections of encoded files and of images need.
-const sectionLevel = 5
-
-// checkSectionLevel is the part of CheckLevel for these sections.
-func checkSectionLevel(f *File, level int) error {
-	for _, o := range f.Options() {
-		name, isData := strings.CutPrefix(o.Section, dataPrefix)
-		what := "a pull of new images"
-		if isData {
-			what = "the file " + name
-		}
-		if level < sectionLevel && (isData || o.Section == imagesSection) {
-			return &OptionError{Key: o.Section, Reason: fmt.Sprintf("%s needs cluster level %d, and the cluster has %d: upgrade all machines first", what, sectionLevel, level)}
-		}
-	}
-	return nil
-}
-
 // pieces returns the lines of a text. If there are very many, or one is very long, it returns blocks
 // instead: each line costs about 50 bytes in a request.
 func pieces(text string) []string {

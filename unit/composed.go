@@ -1,8 +1,6 @@
 package unit
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -82,29 +80,6 @@ func (p *Profile) addCompose(main podman.Part) {
 	}
 	p.StartTimeout = max(p.StartTimeout, finite(value("HealthyWithin")))
 	p.Job = p.Job && !p.Compose.MayEnd // unlike a Job, it does not hold up a move
-}
-
-// composeLevel is the first cluster level at which all agents obey DependsOn= and OneOff=.
-const composeLevel = 6
-
-// checkComposeLevel lets a plain DependsOn= pass, because After= has nearly the same effect on an older machine.
-func checkComposeLevel(f *File, level int) error {
-	if level >= composeLevel {
-		return nil
-	}
-	refuse := func(key, what string) error {
-		return &OptionError{Key: key, Reason: fmt.Sprintf("%s needs cluster level %d, and the cluster has %d: upgrade all machines first", what, composeLevel, level)}
-	}
-	var err error
-	if f.Value(podman.ComposeSection, "OneOff") != "" {
-		err = refuse("OneOff", "a container for one command")
-	}
-	for _, line := range f.Values(podman.ComposeSection, "DependsOn") {
-		if d := parseDependency(line); d.Ready || d.Restart {
-			err = cmp.Or(err, refuse("DependsOn", "a condition or a restart in depends_on"))
-		}
-	}
-	return err
 }
 
 // IsPatient reports whether no time limit may stop a unit with these options before it has been healthy. That holds

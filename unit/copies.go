@@ -28,8 +28,8 @@ func without(f *File, match func(key string) bool) *File {
 func checkCopiesLevel(f *File, clusterLevel int) error {
 	r := optionReader{file: f}
 	for _, v := range r.values([]string{"Copies"}) {
-		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < noCopiesLevel {
-			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", noCopiesLevel, clusterLevel)
+		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < defaultsLevel {
+			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", defaultsLevel, clusterLevel)
 			return r.err
 		}
 	}
@@ -62,6 +62,3 @@ func (r *optionReader) copies(o *Options) {
 		}
 	}
 }
-
-// noCopiesLevel is the first cluster level at which all machines know Copies=0.
-const noCopiesLevel = 7

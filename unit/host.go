@@ -13,9 +13,6 @@ const (
 	maxHost     = 124
 	maxHostPath = 124
 
-	// hostFormsLevel is the cluster level from which Host= can have a wildcard, a path or a redirect.
-	hostFormsLevel = 6
-
 	redirectArrow = "->"
 	// proxyPath is answered by the proxy itself.
 	proxyPath = "/.well-known/strake"
@@ -136,19 +133,4 @@ func parseHostPath(text string) (string, error) {
 		return "", fmt.Errorf("is not possible: the proxy itself answers below %s", proxyPath)
 	}
 	return path, nil
-}
-
-// checkHostLevel is the part of CheckLevel for the forms of Host= that older machines cannot read.
-func checkHostLevel(f *File, level int) error {
-	if level >= hostFormsLevel {
-		return nil
-	}
-	r := optionReader{file: f}
-	for _, v := range r.values([]string{"Host"}) {
-		if strings.ContainsAny(v.text, "*/") || strings.Contains(v.text, redirectArrow) {
-			r.fail(v, "with a wildcard, a path or a redirect needs cluster level %d, and the cluster has %d: upgrade all machines first", hostFormsLevel, level)
-			return r.err
-		}
-	}
-	return nil
 }

@@ -83,21 +83,7 @@ func TestWrongFormsOfHostAreRefused(t *testing.T) {
 	}
 }
 
-func TestNewFormsOfHostNeedLevel6(t *testing.T) {
-	for text, level := range map[string]int{"a.test:81": 3, "*.a.test": 6, "a.test/": 6, "%i.test/api": 6, "a.test b.test->a.test": 6} {
-		f, err := unit.Parse([]byte(hostOption + text))
-		if err != nil {
-			t.Fatal(err)
-		}
-		below, at := unit.CheckLevel(f, level-1), unit.CheckLevel(f, level)
-		if below == nil || at != nil {
-			t.Errorf("%q: got %v and %v, want an error only below level %d", text, below, at, level)
-		}
-	}
-}
-
-// FuzzHost checks that a route has only harmless characters, means the same when it is written back, and
-// reaches an older cluster only in the old form.
+// FuzzHost checks that a route has only harmless characters, and means the same when it is written back.
 func FuzzHost(f *testing.F) {
 	for _, text := range []string{"Shop.test.:81", "*.shop.test/api/", "a.test www.a.test->a.test", "a.test/%i", "a.test/a=b", "a->b->c"} {
 		f.Add(text)
@@ -116,10 +102,6 @@ func FuzzHost(f *testing.F) {
 			again, _, err := serviceOptions(t, "a.service", hostOption+r.Host+r.Path)
 			if err != nil || again.Routes[0].Frontend != r.Frontend {
 				t.Errorf("%s: got %v, %v when it is read again", r, again.Routes, err)
-			}
-			isNew := r.Path+r.Redirect != "" || r.Host[0] == '*'
-			if isNew && unit.CheckLevel(file, 5) == nil {
-				t.Errorf("%s passes level 5", r)
 			}
 		}
 	})

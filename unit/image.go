@@ -114,9 +114,6 @@ type ImageUse struct {
 //	Own=NAME ARCHITECTURE=ID...
 const imagesSection, imageKey, ownKey = "X-Images", "Image", "Own"
 
-// ownLevel is the cluster level from which all machines run own images.
-const ownLevel = 6
-
 // parseOwn returns the zero Image for an invalid line.
 func parseOwn(line string) (name string, image Image) {
 	name, pairs, _ := strings.Cut(line, " ")
@@ -137,15 +134,10 @@ func parseOwn(line string) (name string, image Image) {
 }
 
 // checkOwnImages refuses a file whose own images a machine would ignore.
-func checkOwnImages(f *File, level int) error {
+func checkOwnImages(f *File) error {
 	for _, line := range f.Values(imagesSection, ownKey) {
-		name, image := parseOwn(line)
-		switch {
-		case !image.IsOwn():
+		if _, image := parseOwn(line); !image.IsOwn() {
 			return &OptionError{Key: imagesSection, Reason: fmt.Sprintf("%q is not NAME ARCHITECTURE=ID, with an ID of 64 digits", line)}
-		case level < ownLevel:
-			reason := fmt.Sprintf("the image %s needs cluster level %d, and the cluster has %d: upgrade all machines first", name, ownLevel, level)
-			return &OptionError{Key: imagesSection, Reason: reason}
 		}
 	}
 	return nil

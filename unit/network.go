@@ -1,12 +1,6 @@
 package unit
 
-import (
-	"fmt"
-	"slices"
-	"strings"
-
-	"github.com/strakeproject/strake/unit/internal/podman"
-)
+import "github.com/strakeproject/strake/unit/internal/podman"
 
 // Network is the place of a container or pod on a network that spans the machines.
 type Network struct {
@@ -36,27 +30,4 @@ func networksOf(b podman.Bundle) (all []Network) {
 		}
 	}
 	return all
-}
-
-// overlayLevel is the cluster level that Driver=overlay needs. An older machine would pass it to Podman,
-// and tie the containers.
-const overlayLevel = 3
-
-// checkNetworkLevel is the part of CheckLevel for the .network files in a unit.
-func checkNetworkLevel(f *File, level int) error {
-	if level >= overlayLevel {
-		return nil
-	}
-	main, files := f.SplitFiles()
-	drivers := main.Values("Network", "Driver")
-	for name, text := range files {
-		if owner, _, _ := strings.Cut(name, ".d/"); strings.HasSuffix("."+owner, ".network") {
-			network, _, _ := Read(".network", []byte(text)) // the Runner reports errors
-			drivers = append(drivers, network.Values("Network", "Driver")...)
-		}
-	}
-	if !slices.ContainsFunc(drivers, podman.IsOverlayDriver) {
-		return nil
-	}
-	return &OptionError{Key: "Driver", Reason: fmt.Sprintf("Driver=overlay needs cluster level %d, and the cluster has %d: upgrade all machines first", overlayLevel, level)}
 }

@@ -213,21 +213,27 @@ var newKeys = []string{
 	"ImageCheck",
 }
 
+// These are the cluster levels that options need. kv.MaxLevel lists all levels.
+const (
+	// baseLevel is the lowest level of a cluster without machines of fleet 1.0.
+	baseLevel = 6
+	// defaultsLevel is the level of version 0.5.0.
+	defaultsLevel = 7
+)
+
 // keyLevels has the cluster level that an option needs, if that is not 0.
 var keyLevels = map[string]int{
-	"Untie": 1, "Data": 1, "Heal": 1, "Once": 1,
-	"AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3,
-	"Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5,
-	"Pool": 7, "Backup": 7, "NoBackup": 7,
-	"Admit":        7,
-	"PrivatePorts": 7,
-	"Store":        7,
-	"ImageCheck":   7,
+	"Untie": baseLevel, "Data": baseLevel, "Heal": baseLevel, "Once": baseLevel,
+	"AtMostOnce": baseLevel, "Expose": baseLevel, "Host": baseLevel, "DrainTimeout": baseLevel,
+	"Owner": baseLevel, "AllowFrom": baseLevel, "Copies": baseLevel, "Failover": baseLevel,
+
+	"Pool": defaultsLevel, "Backup": defaultsLevel, "NoBackup": defaultsLevel,
+	"Admit": defaultsLevel, "PrivatePorts": defaultsLevel, "Store": defaultsLevel, "ImageCheck": defaultsLevel,
 }
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
-// given cluster level. Some machines of such a cluster would ignore the option. The same holds for
-// Driver=overlay in a network of the unit, and for the sections of images and encoded files.
+// given cluster level. Some machines of such a cluster would ignore the option. At each level it refuses
+// an invalid own image, which all machines would ignore.
 func CheckLevel(f *File, level int) error {
 	r := optionReader{file: f}
 	for _, key := range newKeys {
@@ -240,7 +246,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return cmp.Or(checkOwnImages(f, level), checkSectionLevel(f, level), checkNetworkLevel(f, level), checkComposeLevel(f, level), checkHostLevel(f, level), checkCopiesLevel(f, level))
+	return cmp.Or(checkOwnImages(f), checkCopiesLevel(f, level))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

@@ -115,23 +115,6 @@ func (r *optionReader) addRoute(o *Options, route Route) error {
 	return nil
 }
 
-// privateLevel is the first cluster level at which all machines serve a private target.
-const privateLevel = 6
-
-// CheckLevel completes the function [CheckLevel] with the rules that depend on the name of the unit.
-func (o Options) CheckLevel(level int) error {
-	i := slices.IndexFunc(o.Routes, func(r Route) bool { return r.Private })
-	if i < 0 || level >= privateLevel {
-		return nil
-	}
-	key := "Expose"
-	if o.Routes[i].Host != "" {
-		key = "Host"
-	}
-	const reason = "%s with a port that is not published on all addresses needs cluster level %d, and the cluster has %d: upgrade all machines first"
-	return &OptionError{Key: key, Line: o.Routes[i].Line, Reason: fmt.Sprintf(reason, key, privateLevel, level)}
-}
-
 // canBePrivate reports whether the unit may get a private address.
 func (r *optionReader) canBePrivate() bool {
 	isContainer := r.name.Suffix() == ".container" || r.name.Suffix() == ".pod"

@@ -33,9 +33,6 @@ func TestATargetThatIsNotPublishedOnAllAddressesIsPrivate(t *testing.T) {
 		if got := fmt.Sprint(o.Routes[0].Target, " ", kind, " ", o.Ports); got != c.want {
 			t.Errorf("%q: got %s, want %s", text, got, c.want)
 		}
-		if err := o.CheckLevel(5); (err != nil) != o.Routes[0].Private || o.CheckLevel(6) != nil {
-			t.Errorf("%q: got %v at level 5, want an error for a private target only, and none at level 6", text, err)
-		}
 	}
 }
 

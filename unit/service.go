@@ -58,7 +58,8 @@ const (
 // WithoutServices returns a file without AtMostOnce=, Expose=, Host=, DrainTimeout= and AllowFrom=. If it has
 // none of them, the result is f itself.
 func WithoutServices(f *File) *File {
-	return without(f, func(key string) bool { return keyLevels[key] == 3 || key == "AllowFrom" })
+	keys := []string{"AtMostOnce", "Expose", "Host", "DrainTimeout", "AllowFrom"}
+	return without(f, func(key string) bool { return slices.Contains(keys, key) })
 }
 
 // service reads AtMostOnce=, Expose=, Host=, AllowFrom=, PrivatePorts= and DrainTimeout=. It needs the ports of the unit.

@@ -32,8 +32,6 @@ func (cmd timingCmd) Run(ctx context.Context, c *node.Client) error {
 		switch name, t := terminal.Cell(m.Name), m.Timers; {
 		case m.Err != nil:
 			fmt.Fprintf(table, "%s\tis unreachable, and follows when it returns\n", name)
-		case t == node.Timers{}:
-			fmt.Fprintf(table, "%s\truns an earlier version\n", name)
 		default:
 			fmt.Fprintf(table, "%s\t%v\t%v\t%v\n", name, t.TTL, t.DeadAfter, t.ElectionTimeout)
 		}

@@ -77,7 +77,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 		}
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
-	if !isOnTrial && r.registry.CanMove(nil) { // below cluster level 1, a unit could not opt out
+	if !isOnTrial {
 		r.treat(ctx, u, rec, v)
 	}
 	return h.heals

@@ -58,14 +58,7 @@ func (m *marks) look(ctx context.Context, u record.Unit, s unit.State, last data
 			return l, nil
 		}
 	}
-	level, err := m.registry.Level(ctx)
-	if err == nil && level < epoch.Level {
-		return dataLook{isCalm: true}, nil
-	}
-	var records []record.Volume
-	if err == nil {
-		records, err = m.records(ctx)
-	}
+	records, err := m.records(ctx)
 	var groups record.VolumeGroups
 	if err == nil && m.pool != nil {
 		groups, err = m.registry.VolumeGroups(ctx)
@@ -223,21 +216,18 @@ func (m *marks) write(ctx context.Context, v unit.Volume, mark string) (string, 
 	return mark, m.registry.SetEpoch(ctx, v.Name, m.machine, mark)
 }
 
-// eachTaken calls a function for each volume that a move takes from its source. It does nothing below epoch.Level.
+// eachTaken calls a function for each volume that a move takes from its source.
 func (m *marks) eachTaken(ctx context.Context, move record.Move, do func(record.Volume, unit.Volume) error) error {
-	var level int
 	var all []record.Volume
 	if m.marker == nil || procedure.KindOf(move) != procedure.CopyFiles {
 		return nil
 	}
 	err := persist(ctx, func() (err error) {
-		if level, err = m.registry.Level(ctx); err == nil {
-			all, err = m.registry.Volumes(ctx)
-		}
+		all, err = m.registry.Volumes(ctx)
 		return err
 	})
 	for _, c := range all {
-		if place, hasPlace := c.Place(); err == nil && level >= epoch.Level && hasPlace && c.Machine == move.From && move.Takes(c.Name) {
+		if place, hasPlace := c.Place(); err == nil && hasPlace && c.Machine == move.From && move.Takes(c.Name) {
 			err = do(c, place)
 		}
 	}

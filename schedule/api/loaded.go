@@ -34,11 +34,7 @@ type LoadResult struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-const (
-	loadedPath = "images"
-	// loadLevel is the cluster level from which all machines run loaded images.
-	loadLevel = 6
-)
+const loadedPath = "images"
 
 type loadedList struct {
 	Images []record.LoadedImage `json:"images"`
@@ -100,13 +96,6 @@ func (s *Server) removeLoadedImage(w http.ResponseWriter, r *http.Request, _ str
 func (s *Server) loadImages(w http.ResponseWriter, r *http.Request, _ string) error {
 	if s.cfg.Loader == nil {
 		return failure(http.StatusNotImplemented, "this server cannot load images")
-	}
-	level, err := s.reg.Level(r.Context()) // before the upload, which may take long
-	if err != nil {
-		return err
-	}
-	if level < loadLevel {
-		return failure(http.StatusBadRequest, fmt.Sprintf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", loadLevel, level))
 	}
 	archive := importReader{r.Body, http.NewResponseController(w)}
 	results, err := s.cfg.Loader.LoadImages(r.Context(), archive, LoadImageOptions{Add: r.URL.Query().Get("add") == "true"})

@@ -23,7 +23,7 @@ func (c *Client) SetSecret(ctx context.Context, name string, value []byte) error
 	return c.do(ctx, http.MethodPut, "secrets/"+url.PathEscape(name), nil, secretValue{value}, nil)
 }
 
-// CompareSecret tells whether a secret has a value, and changes nothing. It needs cluster level 6.
+// CompareSecret tells whether a secret has a value, and changes nothing.
 func (c *Client) CompareSecret(ctx context.Context, name string, value []byte) (record.SecretComparison, error) {
 	var result record.SecretComparison
 	err := c.do(ctx, http.MethodPost, "secrets/"+url.PathEscape(name)+"/check", nil, secretValue{value}, &result)

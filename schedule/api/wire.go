@@ -25,8 +25,7 @@ type Unit struct {
 	MachineID string   `json:"machineID,omitempty"`
 	Name      string   `json:"name,omitempty"`
 	Options   []Option `json:"options,omitempty"`
-	// Application is the name of the application that the unit belongs to. A request without one keeps it. A
-	// server below cluster level 5 may ignore it.
+	// Application is the name of the application that the unit belongs to. A request without one keeps it.
 	Application string `json:"application,omitempty"`
 	// HiddenHash is set if the server has hidden values in Options, see [RoleRead]. It is the hash of the real file.
 	HiddenHash string `json:"hiddenHash,omitempty"`

@@ -15,9 +15,6 @@ import (
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
-// applicationLevel is the cluster level from which all servers keep the application of a unit.
-const applicationLevel = 5
-
 // Application is the name under which a folder was applied, with its units in the cluster.
 type Application struct {
 	Name  string

@@ -30,9 +30,6 @@ import (
 //     the sources of the images that its units have. Each other source becomes a Build, for each architecture.
 //  3. Apply runs all builds before it changes anything. A unit whose image has come out the same stays as it is.
 
-// buildLevel is the cluster level from which all machines run an image by its ID.
-const buildLevel = 6
-
 // Build is an image that [Plan.Apply] builds on one machine.
 type Build struct {
 	// Images are its names in the units. Equal builds are done once.
@@ -99,7 +96,7 @@ func newBuilds(chooser *imageChooser, status api.Status) *builds {
 	}
 }
 
-// detach rewrites the units that have builds. In an old cluster they keep their contexts, and so does an unchanged unit.
+// detach rewrites the units that have builds. In a cluster that cannot build they keep their contexts, and so does an unchanged unit.
 func (b *builds) detach(ctx context.Context, units []Unit) (warnings []Warning, err error) {
 	if !slices.ContainsFunc(units, func(u Unit) bool { return u.Builds != nil }) {
 		return nil, nil
@@ -151,9 +148,6 @@ func (b *builds) detach(ctx context.Context, units []Unit) (warnings []Warning, 
 
 // readCluster reads the machines, and the sources of the images that the units have now.
 func (b *builds) readCluster(ctx context.Context, units []Unit) (canBuild bool, _ error) {
-	if b.status.Level < buildLevel {
-		return false, nil
-	}
 	var ids []string
 	for _, u := range b.cluster.pulled {
 		for name, image := range u.File.Images() {

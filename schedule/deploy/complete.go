@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
@@ -62,10 +61,6 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	}
 	if err := cp.checkTaken(); err != nil {
 		return nil, err
-	}
-	if status.Level < completed.Level {
-		cp.warnAboutExternal()
-		return cp, cp.checkOldCluster(ctx)
 	}
 	machines, err := client.Machines(ctx)
 	if err != nil {
@@ -128,27 +123,6 @@ func (cp *completer) checkTaken() (refusals error) {
 
 // isChanged reports whether the folder has another file than the cluster.
 func (cp *completer) isChanged(u Unit) bool { return cp.cluster.units[u.Name].Hash != u.File.Hash() }
-
-// checkOldCluster refuses to replace a running service whose data in a VOLUME no plan can save yet.
-func (cp *completer) checkOldCluster(ctx context.Context) (refusals error) {
-	replaced := slices.DeleteFunc(slices.Clone(cp.services), func(u Unit) bool {
-		return cp.cluster.units[u.Name].DesiredState != record.Launched || !cp.isChanged(u)
-	})
-	if len(replaced) == 0 {
-		return nil
-	}
-	findings, err := cp.client.Findings(ctx)
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return fmt.Errorf("list findings: %w", err)
-	}
-	for _, u := range replaced {
-		if slices.ContainsFunc(findings, func(f api.Finding) bool { return f.Code == code.DataFleeting && f.Subject == u.Name }) {
-			text := "the rollout would lose the data in a VOLUME of the image: upgrade all machines first, or give it up with fleetctl stop " + u.Name
-			refusals = errors.Join(refusals, errors.New(u.warn("Image", "", text).String()))
-		}
-	}
-	return refusals
-}
 
 // checkUnchanged does step 3. A service whose machine gives no answer stays as it is.
 func (cp *completer) checkUnchanged(ctx context.Context) {
@@ -228,7 +202,7 @@ func (cp *completer) setVolumes(targets map[string][]string, files map[string]*u
 // addImageVolumes does step 4.
 func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOptions) error {
 	cp := p.completer
-	if cp == nil || cp.services == nil || cp.status.Level < completed.Level {
+	if cp == nil || cp.services == nil {
 		return nil
 	}
 	cp.client = client

@@ -200,20 +200,16 @@ func TestAKeptContainerGoesOnlyWhenItsUnitLeaves(t *testing.T) {
 	})
 }
 
-// oldCluster has level 5, and a service with data that only its image names.
+// oldCluster has the level of version 0.3.0.
 type oldCluster struct{}
 
 func (oldCluster) Level() int { return 5 }
 
-func (oldCluster) Findings(context.Context) ([]api.Finding, error) {
-	return []api.Finding{{Code: "data-fleeting", Subject: "shop-db.container", Text: "each stop deletes the data"}}, nil
-}
-
-func TestAnOldClusterRefusesARolloutThatWouldLoseAVolume(t *testing.T) {
+func TestAPlanRefusesAClusterBeforeTheLastRelease(t *testing.T) {
 	simulate(t, func(w *world) {
 		const next = "\n  db: {image: db:2, restart: always}"
 		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
-		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: oldCluster{}})), Findings: oldCluster{}})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: oldCluster{}}))})
 		w.ok(err)
 		ctx := w.Context()
 		listener := pipes{ctx, make(chan net.Conn)}
@@ -221,8 +217,6 @@ func TestAnOldClusterRefusesARolloutThatWouldLoseAVolume(t *testing.T) {
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 		w.ok(err)
 		defer w.client.Close()
-		w.want(w.planned(next), ".*the rollout would lose the data in a VOLUME of the image: .* fleetctl stop shop-db.container")
-		w.ok(w.client.PutUnit(ctx, api.Unit{Name: "shop-db.container", DesiredState: record.Loaded}))
-		w.want(w.planned(next), `.*\[start shop-db.container\]`)
+		w.want(w.planned(next), ".*the cluster has level 5, .* upgrade all machines to version 0.4.0 first")
 	})
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 )
 
@@ -289,15 +288,4 @@ func TestNoRulePartsAServiceFromItsDependsOn(t *testing.T) {
 		}
 		w.want(fmt.Sprint(problems), ".*shop-web.container and shop-db.container need one machine.*")
 	})
-}
-
-func TestAnOlderClusterRefusesOnlyConditions(t *testing.T) {
-	for dependsOn, want := range map[string]string{
-		"[db]":                               "<nil>",
-		"{db: {condition: service_healthy}}": ".*depends_on needs cluster level 6, and the cluster has 5.*",
-	} {
-		w := &world{T: t}
-		app := w.project("\n  db: {image: db}\n  app: {image: app, depends_on: " + dependsOn + "}").Units[0]
-		w.want(unit.CheckLevel(app.File, 5), want)
-	}
 }

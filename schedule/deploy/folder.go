@@ -97,17 +97,6 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 	return refusals
 }
 
-// warnAboutExternal is for a cluster whose machines cannot be asked.
-func (cp *completer) warnAboutExternal() {
-	for _, u := range cp.services {
-		for _, v := range cp.unrecorded(u) {
-			if !path.IsAbs(v.Name) {
-				cp.warnings = append(cp.warnings, u.warn("Volume", v.Source, "until all machines are upgraded, Podman creates "+v.Name+" empty if the machine of the service lacks it"))
-			}
-		}
-	}
-}
-
 // unrecorded returns the paths and external volumes to ask for. It drops those from the completion that the service no longer has.
 func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
 	profile := unit.ProfileOf(u.Name, u.File)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -134,7 +135,7 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	return c, nil
 }
 
-// readForPlan is readCluster with the progress of the units.
+// readForPlan is readCluster with the progress of the units. It refuses a cluster that is older than version 0.4.0.
 func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts []api.Rollout, status api.Status, err error) {
 	if c, err = readCluster(ctx, client); err != nil {
 		return c, nil, status, err
@@ -148,7 +149,10 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 	if status, err = client.Status(ctx); err != nil {
 		return c, nil, status, fmt.Errorf("read the status: %w", err)
 	}
-	return c, rollouts, status, nil
+	if status.Level == 0 { // beside fleet 1.0, whose machines have no level; see Plan.checkLevel
+		return c, rollouts, status, nil
+	}
+	return c, rollouts, status, level.CheckBase(status.Level)
 }
 
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
@@ -168,9 +172,6 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
-	}
-	if o.Pull && status.Level < applicationLevel {
-		return nil, fmt.Errorf("a pull of new images needs cluster level %d, and the cluster has %d: upgrade all machines first", applicationLevel, status.Level)
 	}
 	p, units := &Plan{units: map[string]Unit{}, applications: map[string]string{}, exists: map[string]bool{}}, slices.Clone(f.Units)
 	id := c.identify(f, o)
@@ -206,11 +207,8 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		return nil, err
 	}
 	units = scope.narrow(units, c)
-	if err := p.planProject(ctx, client, c, f, units, secretRules{id, o.TakeOver, status.Level}); err != nil {
+	if err := p.planProject(ctx, client, c, f, units, secretRules{id, o.TakeOver}); err != nil {
 		return nil, err
-	}
-	if status.Level < applicationLevel {
-		clear(p.applications)
 	}
 	guests, err := p.shareNetworks(c, units)
 	if err != nil {
@@ -303,14 +301,12 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	return p, nil
 }
 
-func (p *Plan) checkLevel(units []record.Unit, level int) (err error) {
+func (p *Plan) checkLevel(units []record.Unit, clusterLevel int) (err error) {
 	seen := map[Warning]bool{} // units share a network
 	for _, u := range units {
-		if e, ok := errors.AsType[*unit.OptionError](cmp.Or(unit.CheckLevel(u.File, level), u.Options.CheckLevel(level))); ok {
+		if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(u.File, clusterLevel)); ok {
 			w := p.units[u.Name].warn(e.Key, "", e.Reason)
-			if e.Key == "Driver" {
-				w = p.units[u.Name].warn(e.Key, "overlay", e.Reason)
-			} else if w.Line == 0 && e.Key == "Data" { // see nameData
+			if w.Line == 0 && e.Key == "Data" { // see nameData
 				w.Text = "sharing a folder with another unit: " + e.Reason
 			}
 			if !seen[w] {

@@ -139,8 +139,8 @@ func TestSizesAreCheckedFirstAndAllNamesAndBytesFit(t *testing.T) {
 			t.Fatal(err)
 		}
 		stored, err := unit.Parse([]byte(f.Units[0].File.String()))
-		if _, bundled := stored.SplitFiles(); err != nil || bundled[name] != text || unit.CheckLevel(stored, 4) == nil || unit.CheckLevel(stored, 5) != nil {
-			t.Errorf("%s: got %d bytes and %v, want %d bytes from level 5 on", name, len(bundled[name]), err, len(text))
+		if _, bundled := stored.SplitFiles(); err != nil || bundled[name] != text {
+			t.Errorf("%s: got %d bytes and %v, want %d bytes", name, len(bundled[name]), err, len(text))
 		}
 	}
 }

@@ -36,7 +36,7 @@ import (
 //	only its project   from the folder; a build needs Build           the same; a missing service is an error
 //	nothing            from the folder                                are deployed
 //
-// It needs the role admin, and cluster level 6.
+// It needs the role admin.
 type Run struct {
 	// Unit is the name of the temporary unit.
 	Unit string

@@ -18,9 +18,6 @@ import (
 // which only the key of the cluster can make. So a new value is an ordinary rollout, and a plan that ends after it has
 // stored the value leaves the rest to the next plan.
 
-// fingerprintLevel is the cluster level from which all servers compare secrets.
-const fingerprintLevel = 6
-
 // SecretChange is a secret of a Compose project that a Plan stores.
 type SecretChange struct {
 	Name   string
@@ -42,7 +39,6 @@ func (s SecretChange) String() string {
 type secretRules struct {
 	id       identity
 	takeOver bool
-	level    int
 }
 
 // planSecrets sets p.Secrets, and returns the comparisons by name.
@@ -58,17 +54,11 @@ func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f
 	for _, name := range slices.Sorted(maps.Keys(f.project.Secrets)) {
 		secret := f.project.Secrets[name]
 		exists := slices.ContainsFunc(stored, func(s record.SecretUse) bool { return s.Name == name })
-		switch {
-		case len(secret.Value()) > record.MaxSecretBytes:
+		if len(secret.Value()) > record.MaxSecretBytes {
 			return nil, fmt.Errorf("%s is larger than the %d bytes of a secret", secret.Source, record.MaxSecretBytes)
-		case rules.level >= fingerprintLevel:
-			if comparisons[name], err = client.CompareSecret(ctx, name, secret.Value()); err != nil {
-				return nil, fmt.Errorf("compare the secret %s with %s: %w", name, secret.Source, err)
-			}
-		case exists:
-			const text = "the secret %s keeps its value, because a cluster below level %d cannot compare it with %s: after an edit, run fleetctl secret set and fleetctl restart"
-			p.Warnings = append(p.Warnings, Warning{Text: fmt.Sprintf(text, name, fingerprintLevel, secret.Source)})
-			continue
+		}
+		if comparisons[name], err = client.CompareSecret(ctx, name, secret.Value()); err != nil {
+			return nil, fmt.Errorf("compare the secret %s with %s: %w", name, secret.Source, err)
 		}
 		if comparisons[name].IsStored {
 			continue

@@ -196,7 +196,7 @@ func surplus(cache *recordstore.Cache, layout *layout.Layout, u record.Unit) (id
 // update pulls the images of each file once, and then requests the rollouts together.
 func (k *upkeep) update(ctx context.Context) {
 	cache := k.history.cache.Load()
-	if level, err := k.records().Level(ctx); cache == nil || err == nil && level < pullLevel {
+	if cache == nil {
 		return
 	}
 	latest := map[string]unit.Images{} // by file and names
@@ -220,9 +220,6 @@ func (k *upkeep) update(ctx context.Context) {
 		}
 	}
 }
-
-// pullLevel is the cluster level from which all machines run the images of a pull.
-const pullLevel = 5
 
 // rollOutImages does not try an image again that has failed, or that a user has taken back.
 func (k *upkeep) rollOutImages(ctx context.Context, before record.Unit, latest unit.Images) error {

@@ -15,11 +15,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -35,7 +35,7 @@ type Repository struct {
 	// Env has the variables for restic, such as credentials, as NAME=VALUE. If it is nil and the address is the
 	// present one, the cluster keeps its variables. An empty slice removes them.
 	Env []string
-	// AppendOnly keeps the cluster from deleting old backups. It needs cluster level 6, and a restore ignores it.
+	// AppendOnly keeps the cluster from deleting old backups. A restore ignores it.
 	// It lasts until the address changes, or MayDelete is set.
 	AppendOnly bool
 	MayDelete  bool
@@ -55,11 +55,8 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	if err := c.refresh(ctx); err != nil {
 		return err
 	}
-	if c.id.Level() < epoch.Level {
-		return fmt.Errorf("backups need cluster level %d, and the cluster has %d: upgrade all machines first", epoch.Level, c.id.Level())
-	}
-	if r.AppendOnly && c.id.Level() < epoch.PointLevel {
-		return fmt.Errorf("an append-only repository needs cluster level %d, and the cluster has %d: upgrade all machines first", epoch.PointLevel, c.id.Level())
+	if err := level.CheckBase(c.id.Level()); err != nil {
+		return err
 	}
 	rec, err := c.registry.Repository(ctx)
 	if err != nil {

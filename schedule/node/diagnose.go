@@ -72,7 +72,7 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, members *pe
 	m.Report, m.Err = c.report(ctx, machine)
 	m.answered = time.Now()
 	testing.Wait()
-	if m.Time.IsZero() { // version 0.1.0 has neither
+	if m.Time.IsZero() { // it has not answered
 		return m
 	}
 	m.clockOffset = m.Time.Sub(m.answered)

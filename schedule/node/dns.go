@@ -18,9 +18,6 @@ import (
 // process, so a restart costs the containers no request.
 const udpSocket, tcpSocket = "strake-dns-udp", "strake-dns-tcp"
 
-// keptSocketsLevel is the cluster level that locks out the versions which could not open the port again.
-const keptSocketsLevel = 3
-
 type dnsSockets struct {
 	udp net.PacketConn
 	tcp net.Listener
@@ -84,18 +81,10 @@ func (n *Node) serveDNS(ctx context.Context) (err error) {
 }
 
 func (n *Node) keepSockets(ctx context.Context, s dnsSockets) {
-	for n.cfg.Systemd != nil {
-		changed := n.id.Changed()
-		if n.id.Level() >= keptSocketsLevel {
-			if err := errors.Join(fdstore.Put(udpSocket, s.udp.(syscall.Conn)), fdstore.Put(tcpSocket, s.tcp.(syscall.Conn))); err != nil && ctx.Err() == nil {
-				n.cfg.Logger.Warn("names will fail during a restart", "err", err)
-			}
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		}
+	if n.cfg.Systemd == nil {
+		return
+	}
+	if err := errors.Join(fdstore.Put(udpSocket, s.udp.(syscall.Conn)), fdstore.Put(tcpSocket, s.tcp.(syscall.Conn))); err != nil && ctx.Err() == nil {
+		n.cfg.Logger.Warn("names will fail during a restart", "err", err)
 	}
 }

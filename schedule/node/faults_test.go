@@ -14,9 +14,9 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -67,7 +67,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	}
 	s.Fleet, err = reg.Overview(ctx)
 	check(err)
-	proxy, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
+	proxy, err := unit.Parse([]byte(proxyWithACME))
 	check(err)
 	s.Fleet.Units = append(s.Fleet.Units, record.UnitSummary{Unit: record.Unit{Name: IngressUnit, File: proxy, DesiredState: record.Launched}})
 	if c.change != nil {
@@ -76,6 +76,9 @@ func (c scene) status(t *testing.T) (s Status) {
 	s.judge(time.Now())
 	return s
 }
+
+// proxyWithACME is a file of IngressUnit with its settings.
+const proxyWithACME = "[X-Fleet]\nGlobal=yes\n[" + deploy.OwnSection + "]\nCommand=https\nEmail=admin@example.com\n"
 
 // group returns a volume on m1 that wants a copy on each holder.
 func group(volume string, backup record.Backup, holders ...record.Holder) record.VolumeGroup {

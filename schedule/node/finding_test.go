@@ -12,7 +12,6 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/status"
-	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,7 +32,7 @@ func wantFindings(t *testing.T, s Status, now time.Time, want string) {
 func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 	const day = 24 * time.Hour
 	ends := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
-	file, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
+	file, err := unit.Parse([]byte(proxyWithACME))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,7 +38,7 @@ type HTTPSConfig struct {
 	// Roots has the certificates, in PEM, that sign the TLS certificate of Directory. Default: those of the system.
 	Roots string
 	// Behind has the networks of the balancers and CDNs in front of the cluster. Only their PROXY headers and
-	// their headers X-Forwarded-* count. It needs cluster level 6. Default: none.
+	// their headers X-Forwarded-* count. Default: none.
 	Behind []netip.Prefix
 }
 
@@ -94,10 +94,7 @@ func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
 	if err := c.checkBehind(ctx, h.Behind); err != nil {
 		return err
 	}
-	if s.Level.Current < router.SettingsLevel {
-		return c.enableOldHTTPS(ctx, h.Addrs, settings, s.Level.Current)
-	}
-	f, err := router.StableProxyFile(h.Addrs, present)
+	f, err := router.ProxyFile(h.Addrs, present)
 	if err != nil {
 		return err
 	}
@@ -129,22 +126,6 @@ func (c *Client) checkBehind(ctx context.Context, behind []netip.Prefix) error {
 		}
 	}
 	return nil
-}
-
-// enableOldHTTPS stores the settings where machines of an earlier version read them.
-func (c *Client) enableOldHTTPS(ctx context.Context, addrs []netip.Addr, settings router.Settings, level int) error {
-	if len(settings.Behind) > 0 {
-		return fmt.Errorf("trusted proxies need cluster level %d, and the cluster has %d: upgrade all machines first", router.SettingsLevel, level)
-	}
-	f, err := router.ProxyFile(addrs, settings.ACME)
-	if err != nil {
-		return err
-	}
-	plan, err := c.planIngress(ctx, f)
-	if err != nil {
-		return err
-	}
-	return plan.Apply(ctx, c.fleet, deploy.WaitOptions{})
 }
 
 func (c *Client) planIngress(ctx context.Context, f *unit.File) (*deploy.Plan, error) {

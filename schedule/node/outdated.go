@@ -20,8 +20,6 @@ func whyOutdated(r Report, err error, span time.Duration) string {
 	switch {
 	case err != nil:
 		return outdated.Silent
-	case r.CurrentFor == nil && r.Failures[PartAgent] != "": // earlier versions report only this
-		return outdated.Behind
 	case r.CurrentFor != nil && *r.CurrentFor <= span:
 		return outdated.Behind
 	}

@@ -33,7 +33,7 @@ func (n *Node) pageStatus(ctx context.Context) page.Status {
 	return result
 }
 
-// fetchUsage asks a machine for its samples. An older version answers with status 404, which is an error.
+// fetchUsage asks a machine for its samples.
 func (n *Node) fetchUsage(ctx context.Context, id string) (h usage.History, err error) {
 	if id == n.id.Self().ID {
 		return n.usage.History(), nil

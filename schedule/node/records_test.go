@@ -122,7 +122,7 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 		"replace":  reg.ReplaceUnit(ctx, "db.container", untied, record.Launched),
 		"roll out": reg.RollOut(ctx, "db.container", untied),
 	} {
-		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 1") {
+		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 6") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
 	}

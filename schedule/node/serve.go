@@ -35,7 +35,7 @@ const (
 	repositoryPath = "/strake/v1/repository"
 )
 
-// briefQuery asks for a report without a new look at the host. Earlier versions ignore it.
+// briefQuery asks for a report without a new look at the host.
 const briefQuery = "brief"
 
 // handler serves Ports.API.
@@ -49,7 +49,7 @@ func (n *Node) handler() http.Handler {
 			http.Error(w, "only this machine can ask for a code", http.StatusUnauthorized)
 			return
 		}
-		name, _ := io.ReadAll(io.LimitReader(r.Body, 200)) // an earlier version sends none
+		name, _ := io.ReadAll(io.LimitReader(r.Body, 200)) // without it, the changes have no author
 		_ = json.NewEncoder(w).Encode(web.NewCodeFor(string(name)))
 	}
 	mux := http.NewServeMux()

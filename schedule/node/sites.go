@@ -41,7 +41,7 @@ func (s visitSource) Visits(ctx context.Context, d time.Duration) map[string]sit
 	return sumOfMachines[sitecheck.Visits](ctx, s.Client, visitsPath+"?"+query.Encode(), s.timers().scale(time.Second))
 }
 
-// sumOfMachines asks all machines at once for a value of each site. An earlier version answers with an error.
+// sumOfMachines asks all machines at once for a value of each site.
 func sumOfMachines[T interface{ Add(T) T }](ctx context.Context, c *Client, path string, timeout time.Duration) map[string]T {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

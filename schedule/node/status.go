@@ -107,10 +107,9 @@ type Report struct {
 	MTU int `json:",omitempty"`
 	// Removed is true if the machine knows that it was removed from the cluster.
 	Removed bool `json:",omitempty"`
-	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
+	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness.
 	CurrentFor *time.Duration `json:",omitempty"`
-	// Timers is zero in earlier versions.
-	Timers Timers `json:",omitzero"`
+	Timers     Timers         `json:",omitzero"`
 
 	// Config.Program sets the other fields.
 	Version    string

@@ -135,7 +135,7 @@ func (s Status) checkFollows(timing time.Duration) error {
 	for _, m := range s.Machines {
 		i := slices.IndexFunc(s.Fleet.Machines, func(r record.Machine) bool { return r.ID == m.ID })
 		switch {
-		case m.Err != nil, m.Failures[partStore] != "", m.Timers == Timers{}:
+		case m.Err != nil, m.Failures[partStore] != "":
 		case m.Timers.Timing != timing:
 			return fmt.Errorf("%s still has the timing %v", m.Name, m.Timers.Timing)
 		case i >= 0 && s.Fleet.Machines[i].TTL != m.Timers.TTL.Truncate(time.Millisecond):

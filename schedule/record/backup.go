@@ -12,7 +12,7 @@ type Backup struct {
 	// Time is when the last backup has begun, and Tested when a restore has last given the same data.
 	Time   time.Time `json:"time,omitzero"`
 	Tested time.Time `json:"tested,omitzero"`
-	// Data is the time of the snapshot in the last backup of a group. It is zero below cluster level 6.
+	// Data is the time of the snapshot in the last backup of a group. It is zero for a backup of version 0.3.0.
 	Data time.Time `json:"data,omitzero"`
 	// Snapshot names that snapshot. It counts only if it has the time Data, because release 0.4.0 does not renew it.
 	Snapshot string `json:"snapshot,omitempty"`

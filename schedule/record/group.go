@@ -37,7 +37,7 @@ type VolumeGroup struct {
 	Backup  Backup   `json:"backup,omitzero"`
 
 	// Version has the files with which the units run on the data. LastUpdate is the time of the last snapshot from
-	// before a change of them. Both are set from cluster level 6 on. See Update.
+	// before a change of them. See Update.
 	Version    []UnitVersion `json:"version,omitempty"`
 	LastUpdate time.Time     `json:"lastUpdate,omitzero"`
 }

@@ -231,8 +231,8 @@ func (s service) addBases(f *file, dockerfile string) {
 // fromLine matches the base and the name of a stage in a Dockerfile.
 var fromLine = regexp.MustCompile(`(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?`)
 
-// addFullNames completes the short names of bases for a cluster below level 6, in which each machine runs the .build
-// file. A later cluster ignores these flags, and finds each short name at Docker Hub.
+// addFullNames completes the short names of bases for a unit that keeps its .build file, which each machine then runs.
+// A build on one machine ignores these flags, and finds each short name at Docker Hub.
 func addFullNames(f *file, dockerfile string) {
 	known := []string{"scratch"}
 	for _, m := range fromLine.FindAllStringSubmatch(dockerfile, -1) {

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -66,16 +65,4 @@ func TestAMachineWithoutTheOverlayRefusesItsContainers(t *testing.T) {
 	refuses("Driver=overlay needs strake with its overlay network")
 	b.withOverlay(func(string) error { return errors.New("no subnet") })
 	refuses("Driver=overlay: no subnet")
-}
-
-func TestTheOverlayDriverNeedsLevel3(t *testing.T) {
-	for _, network := range []string{"[Network]\nDriver=overlay", "[Network]\n-- network.d/all.conf --\n[Network]\nDriver = \"overlay\""} {
-		f, err := quadlet.Bundle(files("-- a.container --\n[Container]\nNetwork=n.network\n-- n.network --\n"+network), "a.container")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if old, current := unit.CheckLevel(f, 2), unit.CheckLevel(f, 3); old == nil || current != nil {
-			t.Errorf("%q: got %v at level 2 and %v at level 3, want an error only at level 2", network, old, current)
-		}
-	}
 }

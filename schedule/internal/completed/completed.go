@@ -8,9 +8,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Level is the cluster level from which all machines obey a completion.
-const Level = 6
-
 // Of returns the completion of a file, which may be nil.
 func Of(f *unit.File) composefile.Completion { return composefile.ReadCompletion(f.Values) }
 

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
-	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -302,13 +301,11 @@ func (r *backupRun) markChanges(ctx context.Context, next base) (parent string) 
 
 // save gives the clone to restic, and records the backup.
 func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
-	level, errLevel := r.Registry.Level(ctx)
-	volumes, errVolumes := r.Disk.Volumes(r.clone)
-	if err := cmp.Or(errLevel, errVolumes); err != nil {
+	volumes, err := r.Disk.Volumes(r.clone)
+	if err != nil {
 		return restic.Snapshot{}, asBadFile(err)
 	}
-	knowsPoints := level >= epoch.PointLevel // an earlier version would restore a backup without naming what it lacks
-	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{GroupTag(r.g)}, MayLack: knowsPoints}
+	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{GroupTag(r.g)}, MayLack: true}
 	o.Origin = r.snapshot.name
 	for _, v := range volumes {
 		o.Tags = append(o.Tags, transfer.Folder(v.Name))
@@ -327,13 +324,12 @@ func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
 	}
 	r.base = next
 	s := transition.SavedSnapshot{
-		Name:        r.snapshot.name,
-		Time:        r.snapshot.time,
-		Begin:       r.begin,
-		Ahead:       saved.Ahead,
-		Volumes:     len(volumes),
-		Unreadable:  nameFiles(saved.Lacks, len(saved.Lacks)),
-		KnowsPoints: knowsPoints,
+		Name:       r.snapshot.name,
+		Time:       r.snapshot.time,
+		Begin:      r.begin,
+		Ahead:      saved.Ahead,
+		Volumes:    len(volumes),
+		Unreadable: nameFiles(saved.Lacks, len(saved.Lacks)),
 	}
 	err = r.update(ctx, r.g, func(g *record.VolumeGroup) { transition.Saved(g, s) })
 	if err != nil || !r.g.Backup.Time.IsZero() {

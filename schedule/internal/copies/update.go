@@ -29,9 +29,6 @@ const (
 // KeepPoints returns nil when each group that a new file of a unit may change has a point from before it. See
 // record.Update.
 func (k *Keeper) KeepPoints(ctx context.Context, u record.Unit) error {
-	if level, err := k.Registry.Level(ctx); err != nil || level < epoch.PointLevel {
-		return err
-	}
 	for pause := time.Duration(0); ; pause = pointRetry {
 		if err := wait.Sleep(ctx, pause); err != nil {
 			return err
@@ -147,9 +144,6 @@ func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g record.VolumeGroup)
 
 // followUnits is the job of a source that keeps record.VolumeGroup.Version up to date.
 func (k *Keeper) followUnits(ctx context.Context, g record.VolumeGroup) error {
-	if level, err := k.level(ctx, g); err != nil || level < epoch.PointLevel {
-		return err
-	}
 	cached := g
 	transition.UnitsSeen(&cached, k.cache.Load().Units(), k.Registry.Now())
 	if reflect.DeepEqual(cached.Version, g.Version) {
@@ -162,14 +156,6 @@ func (k *Keeper) followUnits(ctx context.Context, g record.VolumeGroup) error {
 		}
 		return k.update(ctx, g, func(g *record.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
 	})
-}
-
-// level spares a group with a version the question, because the level never falls.
-func (k *Keeper) level(ctx context.Context, g record.VolumeGroup) (int, error) {
-	if len(g.Version) > 0 {
-		return epoch.PointLevel, nil
-	}
-	return k.Registry.Level(ctx)
 }
 
 // addNewVolumes completes the next epoch of an undo. The volumes that have joined the group since the point keep

@@ -16,12 +16,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 )
 
-// Level is the cluster level from which all machines keep the epochs of records.
-const Level = 5
-
-// PointLevel is the cluster level from which all machines know recovery points and histories of backups.
-const PointLevel = 6
-
 // These values stand in place of an epoch.
 const (
 	Any      = "any"      // a user has accepted all that the machine has, even nothing

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -94,15 +95,13 @@ func (r *Registry) readRecords(ctx context.Context, dirs ...string) (records, er
 // and referring to it.
 const CollectDelay = 25 * time.Second
 
-// collectLevel is the cluster level from which each writer stores a file again that exists.
-const collectLevel = 5
-
 // Collect deletes the unit files that no unit, rollout, move or recovery point refers to, and the records of their images. It
 // also forgets the loaded images whose names no unit has had for a week. Otherwise it
 // deletes only the keys that its last call has returned, unless they were written since. Call it again
 // until it returns none.
 func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused map[string]uint64, _ error) {
-	if level, err := r.Level(ctx); err != nil || level < collectLevel {
+	// fleet 1.0 does not store a file again that exists, so it could refer to one that is about to go.
+	if clusterLevel, err := r.Level(ctx); err != nil || clusterLevel < level.Base {
 		return nil, err
 	}
 	if err := r.collectLoaded(ctx); err != nil {

@@ -34,10 +34,10 @@ func moveTTL(m record.Move) time.Duration {
 	return 0
 }
 
-// CanMove reports whether all machines take part in moves. Otherwise units change their machine in one
+// CanMove reports whether all machines take part in moves. Beside fleet 1.0, units change their machine in one
 // step, without a way back.
 func (r *Registry) CanMove(machines []record.Machine) bool {
-	return (r.level == nil || r.level.Level() > 0) && !slices.ContainsFunc(machines, func(m record.Machine) bool { return !m.Moves })
+	return !slices.ContainsFunc(machines, func(m record.Machine) bool { return !m.Moves })
 }
 
 // AddMove stores a new move in place of a finished one with the same Key.

@@ -23,12 +23,8 @@ type loadedValue struct {
 	IsDated bool      `json:"dated,omitempty"`
 }
 
-const (
-	// loadedLife is the time for which a name stays that no unit has.
-	loadedLife = 7 * 24 * time.Hour
-	// ownLevel is the cluster level from which all machines run own images.
-	ownLevel = 6
-)
+// loadedLife is the time for which a name stays that no unit has.
+const loadedLife = 7 * 24 * time.Hour
 
 func (r *Registry) loadedKey(name string) string {
 	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(record.PlainImageName(name)))))
@@ -39,14 +35,7 @@ func (r *Registry) SetLoadedImage(ctx context.Context, l record.LoadedImage) err
 	if l.Name == "" || !l.Image.IsOwn() {
 		return record.Invalidf("a loaded image needs a name and an ID")
 	}
-	level, err := r.Level(ctx)
-	if err != nil {
-		return err
-	}
-	if level < ownLevel {
-		return record.Invalidf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", ownLevel, level)
-	}
-	_, err = r.set(ctx, r.loadedKey(l.Name), encode(loadedValue{LoadedImage: l, Used: l.Time}), 0)
+	_, err := r.set(ctx, r.loadedKey(l.Name), encode(loadedValue{LoadedImage: l, Used: l.Time}), 0)
 	return err
 }
 

@@ -59,24 +59,20 @@ func TestALoadedNameGoesAWeekAfterItsLastUnit(t *testing.T) {
 	})
 }
 
-func TestAnOwnImageNeedsAValidIDAndLevel6(t *testing.T) {
-	for _, c := range []struct {
-		level      fixedLevel
-		line, want string
-	}{
-		{6, "app amd64=" + ownImage.IDs["amd64"], "<nil>"},
-		{5, "app amd64=" + ownImage.IDs["amd64"], "the image app needs cluster level 6"},
-		{6, "app amd64=abc", "is not NAME ARCHITECTURE=ID"},
-		{6, "app", "is not NAME ARCHITECTURE=ID"},
+func TestAnOwnImageNeedsAValidID(t *testing.T) {
+	for _, c := range []struct{ line, want string }{
+		{"app amd64=" + ownImage.IDs["amd64"], "<nil>"},
+		{"app amd64=abc", "is not NAME ARCHITECTURE=ID"},
+		{"app", "is not NAME ARCHITECTURE=ID"},
 	} {
 		store := memory.New()
 		defer store.Close()
 		f, err := unit.Parse([]byte("[Container]\nImage=app\n[X-Images]\nOwn=" + c.line + "\n"))
 		if err == nil {
-			err = recordstore.New(store, recordstore.Config{Level: c.level}).CreateUnit(t.Context(), "app.container", f, record.Inactive)
+			err = recordstore.New(store, recordstore.Config{}).CreateUnit(t.Context(), "app.container", f, record.Inactive)
 		}
 		if !strings.Contains(fmt.Sprint(err), c.want) {
-			t.Errorf("Own=%s at level %d: got %v, want %s", c.line, c.level, err, c.want)
+			t.Errorf("Own=%s: got %v, want %s", c.line, err, c.want)
 		}
 	}
 }

@@ -49,9 +49,6 @@ func (r *Registry) checkServices(ctx context.Context, name string, f *unit.File)
 	if o.Routes == nil && layout.CheckAllowFrom(name, f) == nil {
 		return nil
 	}
-	if err := r.checkLevelWith(ctx, o.CheckLevel); err != nil {
-		return err
-	}
 	c, err := r.snapshot(ctx)
 	if err != nil {
 		return err

@@ -222,9 +222,8 @@ func (v incoming) unpack(ctx context.Context, r io.Reader) (string, error) {
 
 func (c *Copier) renewEpochs(ctx context.Context, records []record.Volume) error {
 	marker, ok := c.runner.(unit.VolumeMarker)
-	level, err := c.reg.Level(ctx)
-	if !ok || err != nil || level < epoch.Level {
-		return err
+	if !ok {
+		return nil
 	}
 	for _, r := range records {
 		place, hasEpoch := r.Place()
@@ -232,7 +231,7 @@ func (c *Copier) renewEpochs(ctx context.Context, records []record.Volume) error
 			continue
 		}
 		mark := epoch.New(time.Now())
-		switch err = marker.MarkVolume(ctx, place, mark); {
+		switch err := marker.MarkVolume(ctx, place, mark); {
 		case errors.Is(err, errors.ErrUnsupported):
 			mark = epoch.Unmarked
 		case errors.Is(err, fs.ErrNotExist): // a part that the tar file lacks

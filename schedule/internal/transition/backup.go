@@ -20,8 +20,6 @@ type SavedSnapshot struct {
 	Volumes int
 	// Unreadable names the files that the backup lacks.
 	Unreadable string
-	// KnowsPoints is true from epoch.PointLevel on. An earlier version would leave an outdated Backup.Data.
-	KnowsPoints bool
 }
 
 // Saved records a backup, unless it lacks a volume that has just joined.
@@ -37,7 +35,7 @@ func Saved(g *record.VolumeGroup, s SavedSnapshot) {
 		b.Lacks = time.Time{}
 	}
 	b.Ahead = s.Ahead
-	if s.KnowsPoints && !hasNewerBackup(*g, s) {
+	if !hasNewerBackup(*g, s) {
 		b.Data = s.Time
 		b.Snapshot = s.Name
 	}

@@ -26,20 +26,10 @@ func proxyConfig() ingress.ProxyConfig {
 	return ingress.ProxyConfig{Dir: filepath.Join(servicesDir, "haproxy"), HTTPPort: 10080, HTTPSPort: 10443, HoldTime: holdTime}
 }
 
-// ProxyFile returns the file of ProxyUnit for a cluster below SettingsLevel. Without addrs, the proxies serve on
-// all machines.
-func ProxyFile(addrs []netip.Addr, h ACME) (*unit.File, error) {
-	f, err := proxyFile(addrs, [2]string{"Email", h.Email}, [2]string{"Directory", h.Directory})
-	if err != nil || h.Roots == "" {
-		return f, err
-	}
-	return f.WithFiles(map[string]string{"roots.pem": h.Roots})
-}
-
-// StableProxyFile returns the file of ProxyUnit for a cluster with SettingsSecret. That is the file of the present
-// unit, if it has the same addresses. present may be the zero Unit.
-func StableProxyFile(addrs []netip.Addr, present record.Unit) (*unit.File, error) {
-	f, err := proxyFile(addrs, [2]string{settingsKey, SettingsSecret})
+// ProxyFile returns the file of ProxyUnit. That is the file of the present unit, if it has the same addresses. present
+// may be the zero Unit. Without addrs, the proxies serve on all machines.
+func ProxyFile(addrs []netip.Addr, present record.Unit) (*unit.File, error) {
+	f, err := newProxyFile(addrs)
 	if err != nil || !IsProxy(present) {
 		return f, err
 	}
@@ -53,7 +43,7 @@ func StableProxyFile(addrs []netip.Addr, present record.Unit) (*unit.File, error
 // settingsKey marks a file without settings.
 const settingsKey = "Settings"
 
-// hasOldFile reports whether the file of ProxyUnit is from before SettingsLevel.
+// hasOldFile reports whether the file of ProxyUnit is from version 0.3.0 or earlier, and has the settings.
 func hasOldFile(u record.Unit) bool { return u.File.Value(deploy.OwnSection, settingsKey) == "" }
 
 // usesAllMachines reports whether u is ProxyUnit, is launched, and has no floating address.
@@ -62,8 +52,7 @@ func usesAllMachines(u record.Unit) bool {
 	return IsProxy(u) && u.DesiredState == record.Launched && !slices.ContainsFunc(u.Options.Routes, isFloating)
 }
 
-// proxyFile adds the settings, each a key and a value, unless the value is empty.
-func proxyFile(addrs []netip.Addr, settings ...[2]string) (*unit.File, error) {
+func newProxyFile(addrs []netip.Addr) (*unit.File, error) {
 	cfg := proxyConfig()
 	cfg.Program = "haproxy" // each machine looks for its own
 	command := ingress.Command(cfg)
@@ -98,11 +87,10 @@ Ports=%d %d
 	for _, prefix := range prefixes {
 		options = append(options, unit.Option{Section: "X-Fleet", Name: "Expose", Value: fmt.Sprintf("%s80:%d %[1]s443:%[3]d", prefix, cfg.HTTPPort, cfg.HTTPSPort)})
 	}
-	for _, o := range append([][2]string{{"Command", "https"}}, settings...) {
-		if o[1] != "" {
-			options = append(options, unit.Option{Section: deploy.OwnSection, Name: o[0], Value: o[1]})
-		}
-	}
+	options = append(options,
+		unit.Option{Section: deploy.OwnSection, Name: "Command", Value: "https"},
+		unit.Option{Section: deploy.OwnSection, Name: settingsKey, Value: SettingsSecret},
+	)
 	return unit.NewFile(options)
 }
 

@@ -3,7 +3,6 @@
 package router
 
 import (
-	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -20,12 +19,11 @@ import (
 // The file of ProxyUnit exposes these ports, and names two others as its targets. Without a floating address,
 // HAProxy also listens on the real ports, and the kernel translates nothing.
 //
-// In 762f4f21, the kernel sent these ports to the targets, and the firewall saw only the targets. That version's file
+// In version 0.3.0, the kernel sent these ports to the targets, and the firewall saw only the targets. That version's file
 // stays in an upgrade, because a new one would restart HAProxy. Such a cluster keeps the translation:
 //
-//  1. to all machines, until SettingsLevel, so that a machine can go back;
-//  2. to the own machine, until HAProxy has the real port;
-//  3. likewise, while the firewall admits the target, and may close the real port.
+//  1. to the own machine, until HAProxy has the real port;
+//  2. likewise, while the firewall admits the target, and may close the real port.
 const (
 	httpPort  = 80
 	httpsPort = 443
@@ -40,12 +38,8 @@ func isOfProxy(s record.Service) bool { return s.Owner == unit.Name(ProxyUnit).P
 
 // realPorts returns the value for t.RealPorts. proxy is ProxyUnit, or the zero Unit. The table lacks a port of
 // the proxy if another unit has it.
-func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy record.Unit) (all []traffic.RealPort) {
+func (r *Router) realPorts(t traffic.Table, proxy record.Unit) (all []traffic.RealPort) {
 	if !usesAllMachines(proxy) {
-		return nil
-	}
-	level, _ := r.cfg.Registry.Level(ctx) // a node knows it without the store
-	if level < SettingsLevel {
 		return nil
 	}
 	for _, route := range proxy.Options.Routes {
@@ -57,7 +51,7 @@ func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy record.Un
 	return all
 }
 
-// needsTranslation decides the cases 2 and 3.
+// needsTranslation decides these two cases.
 func (r *Router) needsTranslation(route unit.Route) bool {
 	proxy := r.https.proxy.Status()
 	if !proxy.Current { // its ports are unknown, so the last decision stays

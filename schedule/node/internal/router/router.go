@@ -180,7 +180,7 @@ func (r *Router) follow(ctx context.Context) {
 			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)
 			proxy, _ := cache.Unit(ProxyUnit)
-			t.RealPorts = r.realPorts(ctx, t, proxy)
+			t.RealPorts = r.realPorts(t, proxy)
 			r.setTable(t)
 			holdDelay = r.https.updateHolds(ctx, t, cache)
 			isHTTPSChanged := r.https.set(t, cache)
@@ -191,7 +191,7 @@ func (r *Router) follow(ctx context.Context) {
 		}
 		var again <-chan time.Time
 		if proxy, _ := cache.Unit(ProxyUnit); usesAllMachines(proxy) && hasOldFile(proxy) {
-			again = wait.Beat(5 * time.Second) // realPorts depends on the level, the proxy and the firewall
+			again = wait.Beat(5 * time.Second) // realPorts depends on the proxy and the firewall
 		}
 		if holdDelay > 0 {
 			again = time.After(holdDelay)

@@ -19,12 +19,9 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
-// SettingsSecret has the Settings from SettingsLevel on, as JSON. It wins over the file of ProxyUnit, which had
-// them before. A change of that file restarts HAProxy, and so closes the real ports for a while.
+// SettingsSecret has the Settings as JSON. It wins over the file of ProxyUnit, which had
+// them in version 0.3.0. A change of that file restarts HAProxy, and so closes the real ports for a while.
 const SettingsSecret = "strake-https"
-
-// SettingsLevel is the cluster level from which the machines read SettingsSecret, and HAProxy has the real ports.
-const SettingsLevel = 6
 
 // Settings has the fields of node.HTTPSConfig that can change while HAProxy runs.
 type Settings struct {

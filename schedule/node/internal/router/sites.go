@@ -17,10 +17,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// wayLevel is the cluster level from which each proxy answers ingress.ReadyPath. The proxy of an earlier release
-// passes that request to the site, whose response would count as that of another server.
-const wayLevel = 6
-
 // Sites returns what this machine sees of the sites.
 func (r *Router) Sites() *sitecheck.Monitor { return r.sites }
 
@@ -33,7 +29,7 @@ func (r *Router) newMonitor() *sitecheck.Monitor {
 }
 
 // siteTargets is sitecheck.Config.Targets.
-func (r *Router) siteTargets(ctx context.Context) (t sitecheck.Targets) {
+func (r *Router) siteTargets(context.Context) (t sitecheck.Targets) {
 	https := r.https.wanted.Load()
 	if https == nil {
 		return t
@@ -59,8 +55,7 @@ func (r *Router) siteTargets(ctx context.Context) (t sitecheck.Targets) {
 			}
 		}
 	}
-	level, _ := r.cfg.Registry.Level(ctx) // a node knows it without the store
-	if t.Sites == nil || level < wayLevel {
+	if t.Sites == nil {
 		t.Ways = nil
 	}
 	t.Ways = slices.DeleteFunc(t.Ways, func(w sitecheck.Way) bool { return !w.Addr.IsValid() })

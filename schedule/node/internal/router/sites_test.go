@@ -14,28 +14,23 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-type fixedLevel int
-
-func (l fixedLevel) Level() int { return int(l) }
-
-func TestNoMachineTriesAProxyThatMayBeOfAnEarlierRelease(t *testing.T) {
-	for level, want := range map[fixedLevel]string{5: "[]", 6: "[{192.0.2.2:443 m2}]"} {
-		r := New(Config{
-			Self:     trust.Machine{ID: "m1"},
-			Registry: recordstore.New(nil, recordstore.Config{Level: level}),
-			Machine:  func(id string) trust.Machine { return trust.Machine{ID: id, Addr: netip.MustParseAddr("192.0.2.2")} },
-		})
-		r.https.wanted.Store(new(httpsState))
-		r.table.Store(&traffic.Table{
-			Machines: []traffic.Machine{{ID: "m1"}, {ID: "m2"}},
-			Services: []record.Service{
-				{Frontend: unit.Frontend{Port: httpsPort}, Owner: unit.Name(ProxyUnit).Prefix()},
-				{Frontend: unit.Frontend{Host: "shop.test"}},
-			},
-		})
-		targets := r.siteTargets(t.Context())
-		if got := fmt.Sprint(targets.Ways); got != want || len(targets.Sites) != 1 {
-			t.Errorf("level %d: got the ways %s and the sites %v, want the ways %s and one site", level, got, targets.Sites, want)
-		}
+func TestAMachineTriesTheProxyOfItsNeighbor(t *testing.T) {
+	const want = "[{192.0.2.2:443 m2}]"
+	r := New(Config{
+		Self:     trust.Machine{ID: "m1"},
+		Registry: recordstore.New(nil, recordstore.Config{}),
+		Machine:  func(id string) trust.Machine { return trust.Machine{ID: id, Addr: netip.MustParseAddr("192.0.2.2")} },
+	})
+	r.https.wanted.Store(new(httpsState))
+	r.table.Store(&traffic.Table{
+		Machines: []traffic.Machine{{ID: "m1"}, {ID: "m2"}},
+		Services: []record.Service{
+			{Frontend: unit.Frontend{Port: httpsPort}, Owner: unit.Name(ProxyUnit).Prefix()},
+			{Frontend: unit.Frontend{Host: "shop.test"}},
+		},
+	})
+	targets := r.siteTargets(t.Context())
+	if got := fmt.Sprint(targets.Ways); got != want || len(targets.Sites) != 1 {
+		t.Errorf("got the ways %s and the sites %v, want the ways %s and one site", got, targets.Sites, want)
 	}
 }
