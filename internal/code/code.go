@@ -131,9 +131,5 @@ const (
 	OSVersionOld      = "os-version-old"
 )
 
-const (
-	// Test is the code of a test alert.
-	Test = "test"
-	// Other is the code of a finding that arrives without one, and that OfOldFinding does not know.
-	Other = "other"
-)
+// Test is the code of a test alert.
+const Test = "test"

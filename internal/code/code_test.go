@@ -9,7 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 )
 
-const constant = `(?m)^\t\w+ += "(.+)"`
+const constant = `(?m)^(?:\t|const )\w+ += "(.+)"`
 
 // find returns the first group of each match in a file.
 func find(t *testing.T, file, pattern string) (all []string) {

@@ -64,7 +64,7 @@ func TestTheFirstCheckThatHoldsAUnitDecides(t *testing.T) {
 
 func TestOnlyARunThatBeganOnTheRightDataOutlivesAFault(t *testing.T) {
 	since := time.Unix(1, 0)
-	unreadable := record.DataFault{Volume: "rows", Unreadable: true}
+	unreadable := record.DataFault{Volume: "rows", Unreadable: true, Code: "data-unreadable"}
 	for _, test := range []struct {
 		active string
 		data   dataFacts

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -43,18 +42,7 @@ func (c *Client) Findings(ctx context.Context) ([]Finding, error) {
 	if e, ok := errors.AsType[*Error](err); isUnknownRoute(err) || ok && e.Code == http.StatusNotImplemented {
 		err = fmt.Errorf("the server has no list of findings: %w", errors.ErrUnsupported)
 	}
-	return convert(list.Findings, Finding.withCode), err
-}
-
-// withCode completes the finding of a server that sends no codes.
-func (f Finding) withCode() Finding {
-	if f.Code == "" {
-		id := code.OfOldFinding(f.Text, f.Advice, f.Problem)
-		f.Code = record.FindingCode(id.Code)
-		f.Subject = id.Subject
-		f.Machine = id.Machine
-	}
-	return f
+	return list.Findings, err
 }
 
 func (s *Server) listFindings(w http.ResponseWriter, r *http.Request, _ string) error {

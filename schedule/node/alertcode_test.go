@@ -4,12 +4,9 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,34 +83,15 @@ func TestARewordedFindingBeginsAndEndsNoAlert(t *testing.T) {
 	})
 }
 
-func TestAlertsOf762f4f21AreNotRepeatedAndEndWithTheirFaults(t *testing.T) {
+func TestTheOpenAlertsOf762f4f21AreSentOnceMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		problems := recordedAlerts(t, "alerts")
-		for _, a := range []*alerts{problems, recordedAlerts(t, "warnings")} {
-			if sent := a.look(t, reworded(manyFaults().status(t))); sent != nil {
-				t.Errorf("got the alerts %q after the upgrade", sent)
+		for _, a := range []*alerts{recordedAlerts(t, "alerts"), recordedAlerts(t, "warnings")} {
+			want := (&alerts{warns: a.warns}).look(t, manyFaults().status(t))
+			if got := a.look(t, manyFaults().status(t)); !slices.Equal(got, want) {
+				t.Errorf("got the alerts %q after the upgrade, want %q", got, want)
 			}
-		}
-		want := len(new(alerts).look(t, manyFaults().status(t)))
-		sent := problems.look(t, scene{}.status(t))
-		if got := strings.Count(fmt.Sprint(sent), "resolved"); got != want || problems.state != "{}" {
-			t.Errorf("got %q and the state %s, want %d ends and no state", sent, problems.state, want)
-		}
-	})
-}
-
-func TestASenderOf762f4f21FindsTheAlertsOfThisVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var a alerts
-		a.look(t, manyFaults().status(t))
-		var got, want map[string]struct{ Sent bool }
-		err := errors.Join(json.Unmarshal([]byte(a.state), &got), json.Unmarshal([]byte(recordedAlerts(t, "alerts").state), &want))
-		if err != nil || len(got) == 0 {
-			t.Fatalf("got %d alerts and %v", len(got), err)
-		}
-		for key := range got {
-			if got[key] != want[key] {
-				t.Errorf("it would resolve the alert %q", key)
+			if sent := a.look(t, manyFaults().status(t)); sent != nil {
+				t.Errorf("got the alerts %q a third time", sent)
 			}
 		}
 	})
@@ -183,25 +161,6 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 			if got := a.look(t, step.scene.status(t)); !slices.Equal(got, step.want) {
 				t.Errorf("%s, step %d: got %q, want %q", name, i+1, got, step.want)
 			}
-		}
-	}
-}
-
-func TestTheWarningsOfAnOldMachineGetCodes(t *testing.T) {
-	for text, want := range map[string]string{
-		"the disk of /srv/a b on m1 is filling up: 91 % is used":           "disk-filling, /srv/a b, m1",
-		"the disk of /srv on m1 is read-only":                              "disk-failed, /srv, m1",
-		"*:2222 of git is open to all clients: on m1, ufw blocks it":       "service-open, *:2222, m1",
-		"the certificate of the web page on m1 has no host name":           "page-certificate, m1, m1",
-		"on m1, db.container waits for its data: volume rows is missing":   "data-missing, db.container, m1",
-		"on m1, the pool is nearly full":                                   "pool-full, m1, m1",
-		"a sentence of a program that embeds an old release: with a cause": "other, a sentence of a program that embeds an old release, ",
-	} {
-		s := Status{Machines: []MachineStatus{{Report: Report{Warnings: []Problem{{What: text}}}}}}
-		s.judge(time.Now())
-		f := s.Findings()[0]
-		if got := fmt.Sprintf("%s, %s, %s", f.Code, f.Subject, f.Machine); got != want {
-			t.Errorf("%s: got %q, want %q", text, got, want)
 		}
 	}
 }

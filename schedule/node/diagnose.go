@@ -103,8 +103,7 @@ func (s Status) showsRemoval(m MachineStatus) bool {
 	if s.StoreErr != nil && errors.Is(m.Err, cluster.ErrRemoved) {
 		return true
 	}
-	isRemoved := m.Removed || m.Failures[partStore] == code.OldRemoval
-	return m.Machine == s.self && isRemoved
+	return m.Machine == s.self && m.Removed
 }
 
 // reachProblems explains why this machine does not reach another one, or its own daemon.

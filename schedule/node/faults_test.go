@@ -122,7 +122,7 @@ func manyFaults() scene {
 		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-c-1-1", LostAfter: long},
 		{Name: "k3", Machine: "m3", Volumes: []string{"stuck"}, LostAfter: long, Time: now},
 	}
-	missing := record.Run{Data: record.DataFault{Volume: "/srv/my data", Reason: "is missing"}}
+	missing := record.Run{Data: record.DataFault{Volume: "/srv/my data", Reason: "is missing", Code: "data-missing"}}
 	return scene{
 		store: record.Backup{Lacks: long},
 		groups: []record.VolumeGroup{
@@ -138,7 +138,7 @@ func manyFaults() scene {
 			{Unit: "web@1.service", State: unit.State{Active: "failed", Result: "exit-code"}},
 			{Unit: "db.service", State: unit.State{Load: "error"}, Run: missing},
 			{Unit: "cache.service", State: unit.State{Active: "active"}, Run: missing},
-			{Unit: "queue.service", State: unit.State{Active: "active", Warning: "each stop deletes the data in /q"}},
+			{Unit: "queue.service", State: unit.State{Active: "active", Warning: "each stop deletes the data in /q", WarningCode: "data-fleeting"}},
 		},
 		change: func(s *Status) {
 			addMachineFaults(s)

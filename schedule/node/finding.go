@@ -111,21 +111,16 @@ func splitFindings(all []record.Notice) (problems, warnings []Problem) {
 	return problems, warnings
 }
 
-// joinFindings is the reverse of splitFindings. It adds the codes that an earlier version has not sent.
+// joinFindings is the reverse of splitFindings.
 func joinFindings(problems, warnings []Problem) (all []record.Notice) {
 	for i, p := range slices.Concat(problems, warnings) {
-		isProblem := i < len(problems)
-		id := p.id()
-		if id.Code == "" {
-			id = code.OfOldFinding(p.What, p.Advice, isProblem)
-		}
 		all = append(all, record.Notice{
-			Code:    record.FindingCode(id.Code),
-			Subject: id.Subject,
-			Machine: id.Machine,
+			Code:    p.Code,
+			Subject: p.Subject,
+			Machine: p.Machine,
 			Text:    p.What,
 			Advice:  p.Advice,
-			Problem: isProblem,
+			Problem: i < len(problems),
 		})
 	}
 	return all

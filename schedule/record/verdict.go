@@ -100,7 +100,7 @@ type Run struct {
 	Data DataFault `json:"data,omitzero"`
 	// Copying is true while data of the unit enters or leaves the pool.
 	Copying bool `json:"copying,omitempty"`
-	// Hold is the code of the check that keeps the unit from running on the machine. Earlier versions do not set it.
+	// Hold is the code of the check that keeps the unit from running on the machine.
 	Hold FindingCode `json:"hold,omitempty"`
 	// Done is true if a Compose service has exited with 0, and needs no further run.
 	Done bool `json:"done,omitempty"`
@@ -177,7 +177,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Cause: CauseCopy, Code: code.UnitCopying, Reason: "waits while its data enters or leaves the pool"}
 	case state.Load == "error" && s.Run.Data.Volume != "":
 		v := failing(CauseLoad, "waits for its data")
-		v.Code = s.Run.Data.code()
+		v.Code = s.Run.Data.Code
 		return v
 	case state.Load == "error":
 		return failing(CauseLoad, "cannot be loaded")

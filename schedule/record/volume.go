@@ -34,7 +34,7 @@ type DataFault struct {
 	Unreadable bool `json:"unreadable,omitempty"`
 	// GivenUp is true if the files are an old copy, and a user has forgotten the newer data.
 	GivenUp bool `json:"givenUp,omitempty"`
-	// Code is the kind of the fault. Earlier versions do not set it.
+	// Code is the kind of the fault.
 	Code FindingCode `json:"code,omitempty"`
 }
 
@@ -52,7 +52,7 @@ func (f DataFault) Advice() string {
 	if f.GivenUp {
 		return "To start empty, remove that volume on the machine, or put an empty folder in its place.\n  To go on with the old copy, run: " + accept
 	}
-	switch f.code() {
+	switch f.Code {
 	case code.DataUnreadable:
 		return "Check the disk and Podman on that machine."
 	case code.DataNotInPool:
@@ -63,13 +63,6 @@ func (f DataFault) Advice() string {
 		return "The record names other files. Put those back, or go on with these: " + accept
 	}
 	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, run: " + accept
-}
-
-func (f DataFault) code() FindingCode {
-	if f.Code != "" {
-		return f.Code
-	}
-	return FindingCode(code.OfOldDataFault(f.Reason, f.MovedTo, f.Unreadable))
 }
 
 // Place returns the files that carry the epoch of the record. It reports false if the record has none: it binds no

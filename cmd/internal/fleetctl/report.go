@@ -1,7 +1,6 @@
 package fleetctl
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,7 +160,7 @@ func (a *app) describe(ctx context.Context, err error) string {
 		return err.Error()
 	}
 	shown := *e
-	if result := cmp.Or(e.Verdict.Result, code.OldResult(e.Verdict.Reason)); result != "" {
+	if result := e.Verdict.Result; result != "" {
 		shown.Verdict.Reason = "is failed (" + result + ")" // scripts match this text
 	}
 	text := shown.On(a.machineName(ctx, e.Verdict.Machine, false))

@@ -29,9 +29,6 @@ func (f finding) Label() string {
 
 func (s *snapshot) findingOf(n record.Notice, loggedIn bool) finding {
 	id := code.ID{Code: string(n.Code), Subject: n.Subject}
-	if id.Code == "" { // from a Config.Status that was written for an earlier release
-		id = code.OfOldFinding(n.Text, n.Advice, n.Problem)
-	}
 	f := finding{Notice: n}
 	f.Text, _, _ = strings.Cut(f.Text, "\n") // the log has the rest
 	u := s.unit(id.Subject)

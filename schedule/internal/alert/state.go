@@ -8,11 +8,8 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 )
 
-// The saved state is a JSON object of entries. During an upgrade, the sender can be of any release:
-//
-//   - 762f4f21 finds an entry by its key, and saves no code.
-//   - Later releases ignore the keys, and find an entry by its code and subject.
-//   - Up to 0.4.0, an entry names no receiver, and counts for all. These releases merge the entries of one fault.
+// The saved state is a JSON object of entries. Its keys mean nothing: a sender finds an entry by its code and subject.
+// An entry of version 0.4.0 names no receiver, and counts for all. That version merges the entries of one fault.
 
 // savedEntry is the entry of one receiver.
 type savedEntry struct {
@@ -25,7 +22,7 @@ func encode(byReceiver map[string]entries) string {
 	for _, to := range slices.Sorted(maps.Keys(byReceiver)) {
 		entries := byReceiver[to]
 		for _, fault := range slices.SortedFunc(maps.Keys(entries), code.Compare) {
-			key := code.OldKey(entries[fault].What)
+			key := fault.Code + " " + fault.Subject
 			for saved[key] != (savedEntry{}) {
 				key += "+"
 			}
@@ -49,10 +46,10 @@ func (t *Tracker) decode(state, to string) entries {
 		if e.To != "" && e.To != to {
 			continue
 		}
-		if e.Code == "" {
-			e.ID = code.OfOldFinding(e.What, e.Advice, !t.Warns)
+		if e.Code == "" { // version 0.3.0 has saved none, so its open alerts are sent again
+			continue
 		}
-		if !entries[e.Fault()].Sent { // 762f4f21 can have several entries for one fault
+		if !entries[e.Fault()].Sent { // a fault can have an entry for all, and one for this receiver
 			entries[e.Fault()] = e.entry
 		}
 	}

@@ -99,10 +99,7 @@ func unitAdvice(s record.UnitSummary) string {
 func stateNotices(s record.UnitState, machine string) (all []record.Notice) {
 	about := s.Unit + " on " + machine + ": "
 	if s.State.Warning != "" {
-		kind := s.State.WarningCode
-		if kind == "" {
-			kind = code.OfOldWarning(s.State.Warning)
-		}
+		kind := cmp.Or(s.State.WarningCode, code.UnitWarning)
 		all = append(all, record.Notice{
 			Code:    record.FindingCode(kind),
 			Subject: s.Unit,

@@ -179,7 +179,7 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 	}
 	for _, u := range s.Overview.Units {
 		if u.Problem != "" {
-			s.Findings = append(s.Findings, record.Notice{Text: u.Name + ": " + u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
+			s.Findings = append(s.Findings, record.Notice{Code: "unit-down", Subject: u.Name, Text: u.Name + ": " + u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
 		}
 	}
 	return s
