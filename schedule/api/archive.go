@@ -82,9 +82,6 @@ func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.
 // CreateVolume implements [VolumeCreator]. ClientConfig.Timeout does not apply.
 func (c *Client) CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error {
 	resp, err := c.request(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
-	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusMethodNotAllowed {
-		return fmt.Errorf("a machine is too old to create volumes, upgrade it: %w", errors.ErrUnsupported)
-	}
 	if err != nil {
 		return explainArchive(err)
 	}

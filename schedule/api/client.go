@@ -293,7 +293,7 @@ func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.
 			query.Set(key, value)
 		}
 	}
-	return opts.Filter(func(yield func(unit.JournalEntry, error) bool) {
+	return func(yield func(unit.JournalEntry, error) bool) {
 		resp, err := c.request(ctx, http.MethodGet, unitPath(name)+"/journal", query, nil)
 		if err != nil {
 			yield(unit.JournalEntry{}, err)
@@ -318,7 +318,7 @@ func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.
 				return
 			}
 		}
-	}) // an old server sends all lines
+	}
 }
 
 func unitPath(name string) string { return "units/" + url.PathEscape(name) }

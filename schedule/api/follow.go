@@ -30,7 +30,7 @@ const (
 	rereadAfter = 30 * time.Second
 	// recheck is the pace of conditions that depend on the time, such as the end of a trial.
 	recheck = 50 * time.Millisecond
-	// pollInterval is the time between two requests to an old server.
+	// pollInterval is the time between two requests to fleet 1.0.
 	pollInterval = 250 * time.Millisecond
 )
 
@@ -39,7 +39,7 @@ const (
 // one connection, and must not modify the status.
 //
 // An error means that the last status may be out of date: the connection is dead, or the store has no quorum.
-// FollowStatus then tries again, unless the server has refused the request. It polls a server of an earlier release.
+// FollowStatus then tries again, unless the server has refused the request. It polls a server of fleet 1.0.
 func (c *Client) FollowStatus(ctx context.Context) iter.Seq2[Status, error] {
 	return func(yield func(Status, error) bool) {
 		inbox := c.status.join(ctx)
@@ -108,7 +108,7 @@ func (c *Client) receiveStatus(ctx context.Context, publish func(Status)) error 
 	if err == nil {
 		defer resp.Body.Close()
 	}
-	if isUnknownRoute(err) || err == nil && resp.Header.Get("Content-Type") != streamType {
+	if isUnknownRoute(err) {
 		cancel(nil)
 		return c.pollStatus(ctx, publish)
 	}
@@ -132,7 +132,7 @@ func (c *Client) receiveStatus(ctx context.Context, publish func(Status)) error 
 	}
 }
 
-// pollStatus stands in for the stream of an old server.
+// pollStatus stands in for the stream, which fleet 1.0 lacks.
 func (c *Client) pollStatus(ctx context.Context, publish func(Status)) error {
 	for {
 		call, cancel := context.WithTimeout(ctx, time.Minute)

@@ -317,78 +317,80 @@ func TestARefusalEndsTheStream(t *testing.T) {
 	}
 }
 
-// oldServers change requests as if the server had no stream, or only the routes of the first release.
-var oldServers = map[string]func(*http.Request){
-	"present": func(*http.Request) {},
-	"without follow": func(r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/status") {
-			r.URL.RawQuery = ""
-		}
-	},
-	"without status": func(r *http.Request) {
-		r.URL.Path = strings.NewReplacer("/status", "/unknown", "/names", "/unknown").Replace(r.URL.Path)
-	},
+func TestTheStatusOfFleet1IsPolled(t *testing.T) {
+	withRig(t, func(r *rig) {
+		withoutStatus := func(req *http.Request) { req.URL.Path = strings.Replace(req.URL.Path, "/status", "/unknown", 1) }
+		r.route.Store(&withoutStatus)
+		ctx, cancel := context.WithTimeout(r.Context(), time.Minute)
+		defer cancel()
+		isCreated := false
+		r.ok(r.client.WaitForStatus(ctx, 0, func(s api.Status) bool {
+			if !isCreated {
+				r.create("a.service", "")
+				isCreated = true
+			}
+			_, isListed := s.Units["a.service"]
+			return isListed
+		}))
+	})
 }
 
-func TestAllServersGiveTheSameProgressOfADrain(t *testing.T) {
-	for name, route := range oldServers {
-		withRig(t, func(r *rig) {
-			r.route.Store(&route)
-			ctx, reg := r.Context(), r.writer
-			want := func(want string) {
-				r.Helper()
-				var got string
-				limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
-				defer cancel()
-				for s, err := range r.client.FollowStatus(limited) {
-					r.ok(err)
-					if got = fmt.Sprint(s.Machines["m1"].Drain, " ", s.Machines["m1"].Reason); got == want {
-						break
-					}
-				}
-				m, err := r.client.MachineStatus(ctx, "m1")
-				if route := fmt.Sprint(m.Drain, " ", m.Reason); got != want || route != want {
-					r.Fatalf("server %s: got %q in the stream and %q, %v in the state, want %q", name, got, route, err, want)
-				}
-			}
-			publish := func(machine, active, result string) {
-				u, err := reg.Unit(ctx, "a.service")
-				state := unit.State{Hash: u.Hash, Load: "loaded", Active: active, Result: result, Since: time.Now()}
-				r.ok(errors.Join(err, reg.PublishState(ctx, record.UnitState{Unit: u.Name, Machine: machine, State: state}, time.Hour)))
-			}
-			for _, id := range []string{"m1", "m2"} {
-				_, err := reg.Join(ctx, record.Machine{ID: id}, "x", time.Hour)
+func TestTheStreamAndTheStateGiveTheSameProgressOfADrain(t *testing.T) {
+	withRig(t, func(r *rig) {
+		ctx, reg := r.Context(), r.writer
+		want := func(want string) {
+			r.Helper()
+			var got string
+			limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
+			defer cancel()
+			for s, err := range r.client.FollowStatus(limited) {
 				r.ok(err)
+				if got = fmt.Sprint(s.Machines["m1"].Drain, " ", s.Machines["m1"].Reason); got == want {
+					break
+				}
 			}
-			r.create("a.service", "")
-			r.ok(errors.Join(reg.SetDesiredState(ctx, "a.service", record.Loaded), reg.Schedule(ctx, "a.service", "m1")))
-			publish("m1", "inactive", "")
-			want(" ")
-			r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
-			want("running waiting for unit a.service to leave")
-			r.ok(r.client.SetMachineState(ctx, "m2", schedule.Cordoned))
-			want("blocked ")
-			r.ok(reg.Reschedule(ctx, "a.service", "m1", "m2"))
-			want("running waiting for unit a.service to leave") // m1 still has it
-			r.ok(reg.RemoveState(ctx, "a.service", "m1"))
-			want("done ")
+			m, err := r.client.MachineStatus(ctx, "m1")
+			if route := fmt.Sprint(m.Drain, " ", m.Reason); got != want || route != want {
+				r.Fatalf("got %q in the stream and %q, %v in the state, want %q", got, route, err, want)
+			}
+		}
+		publish := func(machine, active, result string) {
+			u, err := reg.Unit(ctx, "a.service")
+			state := unit.State{Hash: u.Hash, Load: "loaded", Active: active, Result: result, Since: time.Now()}
+			r.ok(errors.Join(err, reg.PublishState(ctx, record.UnitState{Unit: u.Name, Machine: machine, State: state}, time.Hour)))
+		}
+		for _, id := range []string{"m1", "m2"} {
+			_, err := reg.Join(ctx, record.Machine{ID: id}, "x", time.Hour)
+			r.ok(err)
+		}
+		r.create("a.service", "")
+		r.ok(errors.Join(reg.SetDesiredState(ctx, "a.service", record.Loaded), reg.Schedule(ctx, "a.service", "m1")))
+		publish("m1", "inactive", "")
+		want(" ")
+		r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
+		want("running waiting for unit a.service to leave")
+		r.ok(r.client.SetMachineState(ctx, "m2", schedule.Cordoned))
+		want("blocked ")
+		r.ok(reg.Reschedule(ctx, "a.service", "m1", "m2"))
+		want("running waiting for unit a.service to leave") // m1 still has it
+		r.ok(reg.RemoveState(ctx, "a.service", "m1"))
+		want("done ")
 
-			move := record.Move{Units: []string{"a.service"}, Keeps: []string{"a.service"}, Cause: record.MoveDrain, From: "m1", To: "m2", Phase: record.MoveComplete}
-			r.ok(errors.Join(reg.AddMove(ctx, move), reg.SetDesiredState(ctx, "a.service", record.Launched)))
-			publish("m2", "failed", "exit-code")
-			want("running waiting for unit a.service, which has failed (exit-code)")
-			want("failed unit a.service has failed (exit-code) on m2") // by time alone
-			r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
-			want("done ") // a new request does not depend on the units of the last one
+		move := record.Move{Units: []string{"a.service"}, Keeps: []string{"a.service"}, Cause: record.MoveDrain, From: "m1", To: "m2", Phase: record.MoveComplete}
+		r.ok(errors.Join(reg.AddMove(ctx, move), reg.SetDesiredState(ctx, "a.service", record.Launched)))
+		publish("m2", "failed", "exit-code")
+		want("running waiting for unit a.service, which has failed (exit-code)")
+		want("failed unit a.service has failed (exit-code) on m2") // by time alone
+		r.ok(r.client.SetMachineState(ctx, "m1", schedule.Draining))
+		want("done ") // a new request does not depend on the units of the last one
 
-			move.Phase, move.Message = record.MoveFailed, "no such image"
-			r.ok(reg.AddMove(ctx, move))
-			want("failed drain of a.service from m1 to m2: failed: no such image")
-			move.Phase, move.Message = record.MoveStarting, ""
-			r.ok(reg.AddMove(ctx, move))
-			want("running waiting for the drain of a.service from m1 to m2: starting")
-		})
-	}
+		move.Phase, move.Message = record.MoveFailed, "no such image"
+		r.ok(reg.AddMove(ctx, move))
+		want("failed drain of a.service from m1 to m2: failed: no such image")
+		move.Phase, move.Message = record.MoveStarting, ""
+		r.ok(reg.AddMove(ctx, move))
+		want("running waiting for the drain of a.service from m1 to m2: starting")
+	})
 }
 
 func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {

@@ -99,7 +99,7 @@ func (m MachineStatus) isDraining() bool {
 // blocked drain is no error. It fails if the machine is down. If the drain has failed, the error matches
 // [ErrMoveFailed]. It retries a server that does not answer until ctx ends.
 //
-// Pass the status from before the drain, if you have it. While a cluster has machines of an old release, no move
+// Pass the status from before the drain, if you have it. While a cluster has machines of fleet 1.0, no move
 // records which units worked.
 func (c *Client) WaitForDrain(ctx context.Context, id string, before Status) (MachineStatus, error) {
 	return c.awaitDrain(ctx, id, before, func(Status) string { return "" })

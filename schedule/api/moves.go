@@ -66,7 +66,7 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 	return send(w, list, err)
 }
 
-// Moves returns the unfinished moves, and the last ones of the past day. An old server has none.
+// Moves returns the unfinished moves, and the last ones of the past day. fleet 1.0 has none.
 func (c *Client) Moves(ctx context.Context) ([]record.Move, error) {
 	list, err := get[moveList](ctx, c, "moves", nil)
 	return list.Moves, ignoreUnknownRoute(err)
@@ -74,7 +74,7 @@ func (c *Client) Moves(ctx context.Context) ([]record.Move, error) {
 
 // Restart restarts launched units one after the other, and waits for the end. The cluster goes on if ctx
 // ends. If a unit that worked fails, the others are left alone, and the error matches ErrMoveFailed. In a
-// cluster with old machines, Restart does nothing and returns [recordstore.ErrNoMoves].
+// cluster with machines of fleet 1.0, Restart does nothing and returns [recordstore.ErrNoMoves].
 func (c *Client) Restart(ctx context.Context, names []string, report func(step string)) error {
 	_, err := c.move(ctx, moveRequest{Restart: names}, report)
 	return err

@@ -20,7 +20,7 @@ func (s *Server) listNames(w http.ResponseWriter, r *http.Request, _ string) err
 	return send(w, nameList{names}, err)
 }
 
-// Names returns the names of the machines. An old server knows no machines that are down.
+// Names returns the names of the machines. fleet 1.0 knows no machines that are down.
 func (c *Client) Names(ctx context.Context) (record.Names, error) {
 	if list, err := get[nameList](ctx, c, "names", nil); !isUnknownRoute(err) {
 		return list.Names, err

@@ -9,7 +9,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// RequestStart starts a launched unit where it has stopped or failed. An old server ignores it.
+// RequestStart starts a launched unit where it has stopped or failed. fleet 1.0 ignores it.
 func (c *Client) RequestStart(ctx context.Context, name string) error {
 	return ignoreUnknownRoute(c.do(ctx, http.MethodPost, unitPath(name)+"/start", nil, nil, nil))
 }
@@ -29,7 +29,7 @@ type hold struct {
 }
 
 // Together calls a function for each name, and stops at the first error. The changes that the function
-// makes to these units take effect at the same time, see [recordstore.Registry.Hold]. On an old server
+// makes to these units take effect at the same time, see [recordstore.Registry.Hold]. With fleet 1.0
 // they take effect one by one.
 func (c *Client) Together(ctx context.Context, names []string, change func(name string) error) (err error) {
 	var held time.Time

@@ -25,8 +25,6 @@ type Status struct {
 	// GuardsData is the result of [recordstore.Registry.GuardsData].
 	GuardsData bool `json:"guardsData,omitempty"`
 
-	// An old server lacks the other fields, and UnitStatus.ActualState. [Client.FollowStatus] adds them.
-
 	Machines map[string]MachineStatus `json:"machines,omitempty"` // the registered ones, by ID
 	// States are the states of fleet 1.0 by unit. A destroyed unit has one until it has stopped.
 	States   map[string][]UnitState `json:"states,omitempty"`
@@ -144,51 +142,19 @@ func (s *Server) getStatus(w http.ResponseWriter, r *http.Request, _ string) err
 	return send(w, status, err)
 }
 
-// Status returns the verdicts on all units. If the server is too old to give them, Status judges the
+// Status returns the verdicts on all units. For a server of fleet 1.0, Status judges the
 // states itself. It then cannot see crash loops, hung starts and refused starts.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	if s, err := get[Status](ctx, c, "status", nil); !isUnknownRoute(err) {
 		return s, err
 	}
-	o, err := c.judgeStates(ctx, nil)
-	return statusOf(o), err
+	return c.collectStatus(ctx)
 }
 
-// collectStatus builds the whole status from the routes of an old server. It reads causes before their effects.
+// collectStatus builds the status from the routes of fleet 1.0.
 func (c *Client) collectStatus(ctx context.Context) (Status, error) {
-	rebalancing, err := c.RebalancePending(ctx)
-	if ignoreUnknownRoute(err) != nil {
-		return Status{}, err
-	}
 	o, err := c.judgeStates(ctx, nil)
-	if err != nil {
-		return Status{}, err
-	}
-	s := statusOf(o)
-	for id, m := range s.Machines {
-		if m.isDraining() {
-			s.Machines[id], err = c.MachineStatus(ctx, id)
-		}
-		if errors.Is(err, record.ErrMachineNotFound) {
-			return c.collectStatus(ctx) // it has just gone
-		} else if err != nil {
-			return Status{}, err
-		}
-	}
-	var errs [3]error
-	var judged Status
-	s.Moves, errs[0] = c.Moves(ctx)
-	s.Rollouts, errs[1] = c.Rollouts(ctx)
-	if judged, errs[2] = get[Status](ctx, c, "status", nil); errs[2] == nil {
-		for name, u := range judged.Units {
-			u.ActualState = s.Units[name].ActualState
-			judged.Units[name] = u
-		}
-		s.Units, s.Parted, s.Level = judged.Units, judged.Parted, judged.Level
-	}
-	s.Rebalancing = rebalancing
-	s.judgeDrains(o.Layout.Names)
-	return s, errors.Join(errs[0], ignoreUnknownRoute(errs[1]), ignoreUnknownRoute(errs[2]))
+	return statusOf(o), err
 }
 
 // judgeStates builds an overview from the routes of fleet 1.0.

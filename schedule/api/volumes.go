@@ -27,7 +27,7 @@ func (c *Client) Volumes(ctx context.Context) ([]record.Volume, error) {
 	return list.Volumes, err
 }
 
-// VolumeGroups lists the records of the volumes in a pool. An old server has none.
+// VolumeGroups lists the records of the volumes in a pool. fleet 1.0 has none.
 func (c *Client) VolumeGroups(ctx context.Context) (record.VolumeGroups, error) {
 	list, err := get[volumeList](ctx, c, "volumes", nil)
 	return list.Groups, ignoreUnknownRoute(err)
@@ -41,26 +41,9 @@ func (c *Client) ForgetKept(ctx context.Context, name string) error {
 // RecoverVolume carries out a fail-over or a restore, see [recordstore.Registry.RequestRecovery], and waits until
 // the units work. The cluster goes on if ctx ends. The errors are those of Restart.
 //
-// It accepts all risks. A dry run returns them in Move.Risks, also from an old server. Recover of package deploy asks first.
+// It accepts all risks. A dry run returns them in Move.Risks. Recover of package deploy asks first.
 func (c *Client) RecoverVolume(ctx context.Context, q record.Recovery, report func(step string)) (record.Move, error) {
-	m, err := c.move(ctx, moveRequest{Recovery: &q}, report)
-	if err == nil && q.DryRun && m.Risks == nil {
-		m.Risks, err = c.findRisks(ctx, m)
-	}
-	return m, err
-}
-
-// findRisks does the work of a server that is too old to name the risks of a recovery.
-func (c *Client) findRisks(ctx context.Context, m record.Move) ([]record.Risk, error) {
-	list, errList := get[volumeList](ctx, c, "volumes", nil)
-	status, errStatus := c.Status(ctx)
-	if err := cmp.Or(errList, errStatus); err != nil {
-		return nil, fmt.Errorf("find the risks of the %s: %w", m.Cause, err)
-	}
-	return record.RecoveryRisks(m, list.Groups, list.Volumes, func(id string) bool {
-		_, isUp := status.Machines[id]
-		return isUp
-	}), nil
+	return c.move(ctx, moveRequest{Recovery: &q}, report)
 }
 
 // ForgetVolume ends the record that a machine has a volume. See [recordstore.Registry.ForgetVolume].

@@ -372,7 +372,7 @@ func (e *Error) Error() string {
 // Is makes an error with code 404 match record.ErrMachineNotFound if it is about a machine, and
 // registry.ErrUnitNotFound otherwise.
 func (e *Error) Is(target error) bool {
-	if e.Reason == ReasonMachineNotFound || e.Message == record.ErrMachineNotFound.Error() { // an old server sends no reason
+	if e.Reason == ReasonMachineNotFound {
 		return target == record.ErrMachineNotFound
 	}
 	return target == recordstore.ErrUnitNotFound && e.Code == http.StatusNotFound

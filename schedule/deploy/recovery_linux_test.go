@@ -3,9 +3,6 @@ package deploy_test
 import (
 	"errors"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
-	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -17,25 +14,15 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// wantRisks checks a dry run against this server, and against one that names no risks.
+// wantRisks checks a dry run.
 func (p *pools) wantRisks(cause record.MoveCause, dir, want string) {
 	p.Helper()
-	old := p.clientWithMoves(func(out http.ResponseWriter, r *http.Request, server http.Handler) {
-		reply := httptest.NewRecorder()
-		server.ServeHTTP(reply, r)
-		if !strings.Contains(reply.Body.String(), `"risks":[`) {
-			p.Errorf("got %s, want a list of risks", reply.Body)
-		}
-		fmt.Fprint(out, strings.Replace(reply.Body.String(), `"risks"`, `"unknown"`, 1))
-	})
 	q := record.Recovery{Cause: cause, Volume: "rows", From: "m1", DryRun: true}
 	q.Dir = dir
 	m, err := p.client.RecoverVolume(p.Context(), q, nil)
 	p.ok(err)
-	fromOld, err := old.RecoverVolume(p.Context(), q, nil)
-	p.ok(err)
-	if !reflect.DeepEqual(fromOld.Risks, m.Risks) {
-		p.Errorf("got %+v from an old server, want %+v", fromOld.Risks, m.Risks)
+	if m.Risks == nil {
+		p.Error("got no list of risks")
 	}
 	var words []string
 	for _, risk := range m.Risks {

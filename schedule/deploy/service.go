@@ -155,7 +155,7 @@ func (p *Plan) awaitPorts(ctx context.Context, c *api.Client) error {
 		i := slices.IndexFunc(all, func(f api.Finding) bool {
 			return slices.ContainsFunc(f.Frontends, func(port unit.Frontend) bool { return ports[port] })
 		})
-		if err == nil && i < 0 || errors.Is(err, errors.ErrUnsupported) { // an earlier version cannot tell
+		if err == nil && i < 0 || errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell
 			return nil
 		}
 		if err == nil {

@@ -59,7 +59,7 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 	isAnnounced := false
 	for {
 		findings, err := c.Findings(ctx)
-		if errors.Is(err, errors.ErrUnsupported) { // an earlier version cannot tell
+		if errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell
 			return nil
 		}
 		findings = slices.DeleteFunc(findings, func(f api.Finding) bool { return !isAboutOneOf(sites, f) })

@@ -167,7 +167,7 @@ func runningOn(s api.Status, name string) string {
 	return ""
 }
 
-// Restart is like [api.Client.Restart], but also works in a cluster with old machines. There it stops all units,
+// Restart is like [api.Client.Restart], but also works in a cluster with machines of fleet 1.0. There it stops all units,
 // and then launches them together. Call [Wait] to learn whether they work.
 func Restart(ctx context.Context, c *api.Client, names []string, report func(step string)) error {
 	if err := c.Restart(ctx, names, report); !errors.Is(err, recordstore.ErrNoMoves) {
