@@ -32,7 +32,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	case cmd.Force:
 		removal, err = c.Withdraw(ctx)
 	default:
-		removal, err = c.HandOverWith(ctx, node.HandOverOptions{FewerCopies: cmd.FewerCopies, MoveTimeout: cmd.Timeout})
+		removal, err = c.HandOver(ctx, node.HandOverOptions{FewerCopies: cmd.FewerCopies, MoveTimeout: cmd.Timeout})
 	}
 	if errors.Is(err, cluster.ErrRemoved) { // by another machine, or by a leave that was interrupted
 		err = nil

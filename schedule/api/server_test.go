@@ -19,6 +19,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -32,7 +33,8 @@ import (
 // engine or an agent does.
 func TestTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/server", func(t *testing.T, path string) {
-		reg := recordstore.New(openStore(t), recordstore.Config{})
+		store := openStore(t)
+		reg := recordstore.New(store, recordstore.Config{})
 		server := newServer(t, reg, api.ServerConfig{Version: "test", Journal: threeLines{}})
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			var err error
@@ -50,7 +52,7 @@ func TestTranscripts(t *testing.T) {
 					Since: time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC),
 				}}
 				if err = reg.PublishState(ctx, s, time.Hour); err == nil {
-					err = reg.SetLaunched(ctx, arg(0), arg(1), time.Hour)
+					_, err = store.Set(ctx, recordstore.DefaultPrefix+"job/"+arg(0)+"/job-state", arg(1), kv.SetOptions{TTL: time.Hour})
 				}
 			case "join":
 				m := record.Machine{ID: arg(0), Metadata: map[string]string{"disk": "ssd"}, PublicIP: netip.MustParseAddr("172.18.1.1")}

@@ -61,8 +61,9 @@ func TestABlockedDrainEndsWhenTheOtherUnitsWork(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(webOnM1 + "-- stay.service --\n" + preferM1 + "Movable=no")
 		w.ok(w.client.SetMachineState(w.Context(), "m1", schedule.Draining))
-		last, err := deploy.WaitForDrain(w.limited(), w.client, "m1")
-		w.want(errors.Is(err, deploy.ErrBlocked), "true")
+		last, err := w.client.WaitForDrain(w.limited(), "m1", api.Status{})
+		w.ok(err)
+		w.want(last.Drain == api.DrainBlocked, "true")
 		w.want(last.Units, ".stay.service.")
 		w.want(w.where(web), "m[23]")
 		w.ok(w.client.Drain(w.limited(), "m1")) // a reboot goes on

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/unit"
 )
@@ -257,7 +258,7 @@ func TestADrainSaysThatItsMachineHasDied(t *testing.T) {
 		defer w.powerOn("m1")
 		w.ok(w.client.SetMachineState(w.Context(), "m1", schedule.Draining))
 		time.Sleep(2 * ttl)
-		_, err := deploy.WaitForDrain(w.limited(), w.client, "m1")
+		_, err := w.client.WaitForDrain(w.limited(), "m1", api.Status{})
 		w.want(err, "machine m1 is down; .*: fleetctl uncordon m1")
 	})
 }

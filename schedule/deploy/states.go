@@ -15,8 +15,6 @@ var (
 	// ErrRefused means that the machine of a unit cannot load or start it. [Wait] tells why.
 	// A retry is safe.
 	ErrRefused = errors.New("the machine cannot load or start the unit")
-	// ErrBlocked means that none of the remaining units can leave a machine. A retry is safe.
-	ErrBlocked = errors.New("the machine cannot be drained")
 )
 
 // WaitForState waits until the actual state of a unit is one of the given states, and returns the unit.
@@ -64,17 +62,6 @@ func isOutdated(u api.UnitStatus) bool {
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].
 func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {
 	return c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool { return s.States[name] == nil })
-}
-
-// WaitForDrain waits until a draining machine has no units except global units, or fails with
-// [ErrBlocked] or [api.ErrMoveFailed]. It also fails if the machine is down. It returns the last status
-// even with an error. It retries like [WaitForState].
-func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.MachineStatus, err error) {
-	last, err = c.WaitForDrain(ctx, id, api.Status{})
-	if err == nil && last.Drain == api.DrainBlocked {
-		return last, ErrBlocked
-	}
-	return last, err
 }
 
 // WaitForRebalance waits until the engine has carried out [api.Client.Rebalance]. It retries like

@@ -57,7 +57,8 @@ func Stop(ctx context.Context, c *api.Client, names []string) (*Stopping, error)
 	return &Stopping{Units: units, before: before}, err
 }
 
-// Wait is [WaitForStop] for one of the units. It also accepts a run that has begun since Stop.
+// Wait waits until one of the units runs on no machine, or has begun a new run since Stop. It fails with
+// [ErrStillRuns] if the unit is only loaded, and nothing stops it. It retries like [WaitForState].
 func (s *Stopping) Wait(ctx context.Context, c *api.Client, name string) error {
 	if s.wasLoaded(name) && runningOn(s.before, name) == "" {
 		return nil
@@ -85,12 +86,6 @@ func (s *Stopping) Check(ctx context.Context, c *api.Client, name string) error 
 
 func (s *Stopping) wasLoaded(name string) bool {
 	return s.before.Units[name].DesiredState == record.Loaded
-}
-
-// WaitForStop waits until a unit runs on no machine. It fails with [ErrStillRuns] if the unit is only loaded, and
-// nothing stops it. It retries like [WaitForState].
-func WaitForStop(ctx context.Context, c *api.Client, name string) error {
-	return awaitStop(ctx, c, name, api.Status{}, false)
 }
 
 // awaitStop is the only rule for the end of a stop. If wasLaunched, the agent is sure to stop the unit.

@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -25,7 +24,6 @@ func TestASlowStopIsNoFailure(t *testing.T) {
 		w.ok(err)
 		w.ok(stopping.Check(w.Context(), w.client, "a.service"))
 		w.want(time.Since(begin), "0s")
-		w.ok(deploy.WaitForStop(w.limited(), w.client, "a.service"))
 		w.ok(stopping.Wait(w.limited(), w.client, "a.service"))
 		w.want(time.Since(begin), `3\d(\.\d+)?s`)
 	})
@@ -34,16 +32,16 @@ func TestASlowStopIsNoFailure(t *testing.T) {
 func TestEachWaitFailsIfNothingStopsTheUnit(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(slowToStop)
-		w.ok(w.client.SetDesiredState(w.Context(), "a.service", record.Loaded))
-		w.ok(deploy.WaitForStop(w.limited(), w.client, "a.service"))
+		first, err := deploy.Stop(w.Context(), w.client, []string{"a.service"})
+		w.ok(err)
+		w.ok(first.Wait(w.limited(), w.client, "a.service"))
 		w.deploy("-- b.service --\n[Unit]\nRequires=a.service\n[Service]\nExecStart=/bin/b\n[X-Model]\nNeeds=a.service\n")
 
 		stopping, err := deploy.Stop(w.Context(), w.client, []string{"a.service"})
 		w.ok(err)
 		for call, err := range map[string]error{
-			"Wait":        stopping.Wait(w.limited(), w.client, "a.service"),
-			"Check":       stopping.Check(w.limited(), w.client, "a.service"),
-			"WaitForStop": deploy.WaitForStop(w.limited(), w.client, "a.service"),
+			"Wait":  stopping.Wait(w.limited(), w.client, "a.service"),
+			"Check": stopping.Check(w.limited(), w.client, "a.service"),
 		} {
 			if !errors.Is(err, deploy.ErrStillRuns) {
 				w.Errorf("%s: got %v, want ErrStillRuns", call, err)

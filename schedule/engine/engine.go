@@ -280,7 +280,7 @@ func (e *Engine) renewLease(ctx context.Context, t term) error {
 		}
 		start := time.Now()
 		renewCtx, cancel := context.WithDeadline(ctx, deadline)
-		err := t.lease.RenewWith(renewCtx, e.registration())
+		err := t.lease.Renew(renewCtx, e.registration())
 		cancel()
 		switch {
 		case err == nil:

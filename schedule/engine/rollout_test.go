@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -49,7 +50,8 @@ func (w *world) runUnits(id string) error {
 			for name, u := range desired {
 				if running[name] != u.Hash || u.Options.HealthCheck == "loop" && time.Now().Unix()%2 == 0 {
 					w.check(id, w.reg.PublishState(ctx, stateOf(u, id), time.Hour))
-					w.check(id, w.reg.SetLaunched(ctx, name, id, time.Hour))
+					_, err := w.store.Set(ctx, recordstore.DefaultPrefix+"job/"+name+"/job-state", id, kv.SetOptions{TTL: time.Hour})
+					w.check(id, err)
 				}
 				running[name] = u.Hash
 			}

@@ -46,7 +46,7 @@ type Removal struct {
 	Unconfirmed []Problem
 }
 
-// HandOverOptions configure [Client.HandOverWith].
+// HandOverOptions configure [Client.HandOver].
 type HandOverOptions struct {
 	// FewerCopies goes on if the other machines cannot hold all copies that Copies= asks for. Default: the
 	// error [ErrFewerCopies].
@@ -63,7 +63,7 @@ var ErrFewerCopies = leaving.ErrFewerCopies
 // Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.
 // If HandOver fails, the node keeps running.
 func (n *Node) Leave(ctx context.Context) error {
-	if _, err := n.HandOver(ctx); err != nil {
+	if _, err := n.HandOver(ctx, HandOverOptions{}); err != nil {
 		return err
 	}
 	return n.end(ctx)
@@ -124,16 +124,11 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 	return r, err
 }
 
-// HandOver is [Client.HandOverWith] with the default options.
-func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
-	return c.HandOverWith(ctx, HandOverOptions{})
-}
-
-// HandOverWith moves the units of this machine to others, waits until its copies of volumes have current
+// HandOver moves the units of this machine to others, waits until its copies of volumes have current
 // replacements, and then removes it like Remove. It fails if a unit cannot move, or needs data that would stay. After
 // an error, the machine takes units again. After a crash it stays drained, and the next call goes on.
 // [Node.ForceLeave] then ends the node.
-func (c *Client) HandOverWith(ctx context.Context, o HandOverOptions) (r Removal, err error) {
+func (c *Client) HandOver(ctx context.Context, o HandOverOptions) (r Removal, err error) {
 	if lacksAddress(c.cfg.localAddr()) {
 		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self(), c.cfg.localAddr()))
 	}

@@ -87,7 +87,7 @@ func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 			t.Fatalf("got %v, want %v", err, node.ErrFewerCopies)
 		}
 		awaitStatus(t, a, "a up; b up")
-		r := must(b.HandOverWith(ctx, node.HandOverOptions{FewerCopies: true}))
+		r := must(b.HandOver(ctx, node.HandOverOptions{FewerCopies: true}))
 		if len(r.Points) != 1 || r.Points[0].Name != "on-b" || r.Points[0].Volume != "rows" {
 			t.Errorf("got the points %+v, want on-b of the volume rows", r.Points)
 		}
@@ -106,11 +106,11 @@ func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
 		b := start(t, config(t, "b"), a)
 		check(recordstore.New(b.Store(), recordstore.Config{}).SetDesiredState(ctx, "web.service", record.Inactive))
 		time.Sleep(10 * time.Second)
-		_, err := a.HandOver(ctx)
+		_, err := a.HandOver(ctx, node.HandOverOptions{})
 		wantError(t, err, "web.service needs the volume /var/lib/rows")
 
 		check(b.Fleet().DestroyUnit(ctx, "web.service"))
-		if data := must(a.HandOver(ctx)).Data; len(data) != 1 {
+		if data := must(a.HandOver(ctx, node.HandOverOptions{})).Data; len(data) != 1 {
 			t.Errorf("got the data %+v, want the volume of the destroyed unit", data)
 		}
 	})

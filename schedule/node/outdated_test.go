@@ -48,7 +48,6 @@ func wantNoGreen(t testing.TB, n *node.Node, reason string) {
 			_, err := deploy.WaitForState(ctx, c, "web.service", record.Launched)
 			return err
 		},
-		"WaitForStop": func(ctx context.Context) error { return deploy.WaitForStop(ctx, c, "web.service") },
 	} {
 		short, cancel := context.WithTimeout(ctx, 4*time.Second)
 		if err := wait(short); !errors.Is(err, context.DeadlineExceeded) {

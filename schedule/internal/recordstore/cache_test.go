@@ -96,7 +96,7 @@ func TestCacheReportsChangesOfOtherProcesses(t *testing.T) {
 			t.Fatalf("running: got current state %q", u.ActualState)
 		}
 
-		ok(t, other.RefreshState(ctx, hello(t, "a.service", "m1"), 40*time.Second))
+		ok(t, other.RefreshState(ctx, "a.service", "m1", 40*time.Second))
 		ok(t, other.PublishState(ctx, hello(t, "a.service", "m1"), 40*time.Second))
 		expect(t, "published again", changes(v), "units[] machines[] states[]")
 

@@ -17,7 +17,7 @@
 // the later one fails with an error such as [ErrScheduled].
 //
 // Machines, unit states and the engine's lease have a time to live (TTL). Their owners
-// renew them with [Registration.Heartbeat], [Registration.Refresh] and [Lease.RenewWith]. If the
+// renew them with [Registration.Heartbeat], [Registration.Refresh] and [Lease.Renew]. If the
 // store is a [kv.Leaser], all keys of a machine hang on one lease, and the renewals write nothing.
 // A [Cache] does not report renewals as changes.
 package recordstore

@@ -97,12 +97,11 @@ func (l *Lease) replace(ctx context.Context, me Leader) (kv.Event, error) {
 // Renew extends the lease by its TTL. After ErrLeaseLost the engine must stop leading.
 // After any other error the caller can retry: the lease remains valid until the TTL has
 // passed since the last success.
-func (l *Lease) Renew(ctx context.Context) error { return l.RenewWith(ctx, nil) }
-
-// RenewWith is like Renew, but attaches the leader's key to the store lease of a machine, if the store lease
+//
+// Renew attaches the leader's key to the store lease of a machine, if the store lease
 // has at least the leader's TTL left. Later calls then send no request, and the leadership may last until
 // the registration ends. reg may be nil.
-func (l *Lease) RenewWith(ctx context.Context, reg *Registration) error {
+func (l *Lease) Renew(ctx context.Context, reg *Registration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var machine kv.Lease

@@ -24,7 +24,7 @@ func TestLeasePassesOnWhenItEnds(t *testing.T) {
 			t.Fatalf("second engine: got %v, want ErrLeaseHeld", err)
 		}
 		time.Sleep(8 * time.Second)
-		ok(t, l1.Renew(ctx))
+		ok(t, l1.Renew(ctx, nil))
 		time.Sleep(8 * time.Second)
 		if got, err := r.Leader(ctx); got != one || err != nil {
 			t.Fatalf("renewed: leader is %v, %v", got, err)
@@ -32,7 +32,7 @@ func TestLeasePassesOnWhenItEnds(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		l2, err := r.AcquireLease(ctx, two, 10*time.Second)
 		ok(t, err)
-		if err := l1.Renew(ctx); !errors.Is(err, recordstore.ErrLeaseLost) {
+		if err := l1.Renew(ctx, nil); !errors.Is(err, recordstore.ErrLeaseLost) {
 			t.Fatalf("renewal of the expired lease: got %v, want ErrLeaseLost", err)
 		}
 		ok(t, l1.Release(ctx)) // no effect, because the lease is lost
@@ -64,7 +64,7 @@ func TestLeaseGoesToTheSameMachineAndToANewerVersion(t *testing.T) {
 		if again.Wait != 0 {
 			t.Errorf("taken over from itself: got wait %v, want none", again.Wait)
 		}
-		if err := l.Renew(ctx); !errors.Is(err, recordstore.ErrLeaseLost) {
+		if err := l.Renew(ctx, nil); !errors.Is(err, recordstore.ErrLeaseLost) {
 			t.Errorf("renewal by the earlier process: got %v, want ErrLeaseLost", err)
 		}
 	})

@@ -91,14 +91,23 @@ func (reg *Registration) PublishState(ctx context.Context, s record.UnitState) e
 	return reg.r.publishState(ctx, s, reg.lifetime())
 }
 
-// SetLaunched is [Registry.SetLaunched] for a report that ends with the registration.
+// SetLaunched reports that the machine has launched a unit. The report ends with the registration.
 func (reg *Registration) SetLaunched(ctx context.Context, unit string) error {
 	return reg.r.setLaunched(ctx, unit, reg.id, reg.lifetime())
 }
 
-// SetLeaving is [Registry.SetLeaving] for a report that ends with the registration.
+// SetLeaving is like SetLaunched, for a unit that is stopping on the machine. The report of a destroyed
+// unit is gone, but a new unit of that name must wait, too. The report of another machine stays.
 func (reg *Registration) SetLeaving(ctx context.Context, unit string) error {
-	return reg.r.setLeaving(ctx, unit, reg.id, reg.lifetime())
+	key, life := reg.r.keys.launched(unit), reg.lifetime()
+	_, err := reg.r.swapFor(ctx, key, reg.id, kv.Condition{PrevValue: reg.id}, life)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		_, err = reg.r.createFor(ctx, key, reg.id, life)
+	}
+	if errors.Is(err, kv.ErrKeyExists) || errors.Is(err, kv.ErrCompareFailed) {
+		return nil
+	}
+	return err
 }
 
 // Refresh keeps a published state, and the report of SetLaunched if launched is set. It writes each of

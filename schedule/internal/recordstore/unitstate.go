@@ -3,7 +3,6 @@ package recordstore
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -118,28 +117,12 @@ func (r *Registry) publishState(ctx context.Context, s record.UnitState, life li
 	return about("state of unit "+s.Unit, err)
 }
 
-// RefreshState extends the TTL of a published state. If the state has expired, it publishes s
-// again.
-func (r *Registry) RefreshState(ctx context.Context, s record.UnitState, ttl time.Duration) error {
-	err := r.refresh(ctx, r.keys.state(s.Unit, s.Machine), ttl)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return r.PublishState(ctx, s, ttl)
-	}
-	return err
-}
-
 // RemoveState removes the published state of a unit on a machine, if there is one.
 func (r *Registry) RemoveState(ctx context.Context, unit, machine string) error {
 	if err := r.delete(ctx, r.keys.state(unit, machine), kv.DeleteOptions{}); err != nil {
 		return err
 	}
 	return r.deleteIfEmpty(ctx, r.keys.unitStates(unit))
-}
-
-// SetLaunched reports that a machine has launched a unit. The report expires after ttl
-// unless it is refreshed.
-func (r *Registry) SetLaunched(ctx context.Context, unit, machine string, ttl time.Duration) error {
-	return r.setLaunched(ctx, unit, machine, lifetime{ttl: ttl})
 }
 
 func (r *Registry) setLaunched(ctx context.Context, unit, machine string, life lifetime) error {
@@ -150,30 +133,7 @@ func (r *Registry) setLaunched(ctx context.Context, unit, machine string, life l
 	return about("unit "+unit, err)
 }
 
-// SetLeaving is like SetLaunched, for a unit that is stopping on the machine. The report of a destroyed
-// unit is gone, but a new unit of that name must wait, too. The report of another machine stays.
-func (r *Registry) SetLeaving(ctx context.Context, unit, machine string, ttl time.Duration) error {
-	return r.setLeaving(ctx, unit, machine, lifetime{ttl: ttl})
-}
-
-func (r *Registry) setLeaving(ctx context.Context, unit, machine string, life lifetime) error {
-	_, err := r.swapFor(ctx, r.keys.launched(unit), machine, kv.Condition{PrevValue: machine}, life)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		_, err = r.createFor(ctx, r.keys.launched(unit), machine, life)
-	}
-	if errors.Is(err, kv.ErrKeyExists) || errors.Is(err, kv.ErrCompareFailed) {
-		return nil
-	}
-	return err
-}
-
-// RefreshLaunched extends the TTL of the report of SetLaunched. If the report has expired or
-// the unit was destroyed, it fails with kv.ErrKeyNotFound.
-func (r *Registry) RefreshLaunched(ctx context.Context, unit string, ttl time.Duration) error {
-	return r.refresh(ctx, r.keys.launched(unit), ttl)
-}
-
-// ClearLaunched removes the report of SetLaunched. If another machine has launched the unit
+// ClearLaunched removes the report of [Registration.SetLaunched]. If another machine has launched the unit
 // since, it does nothing.
 func (r *Registry) ClearLaunched(ctx context.Context, unit, machine string) error {
 	err := r.compareAndDelete(ctx, r.keys.launched(unit), kv.Condition{PrevValue: machine})
