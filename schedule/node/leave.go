@@ -283,7 +283,7 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	r, err := c.describeRemoval(ctx, m)
-	if err == nil && m == c.id.Self() { // earlier versions on the other machines do not run followRemovals
+	if err == nil && m == c.id.Self() { // followRemovals on the other machines comes later
 		err = c.registry.ForgetName(ctx, m.ID)
 	}
 	if err = c.record(ctx, err, "asked to remove "+m.Name); err == nil { // afterwards this machine may have no access

@@ -75,7 +75,7 @@ reason="it stays unhealthy"`)
 
 func TestAnUpgradeHidesValuesAndLeavesTheRestToTheNextApply(t *testing.T) {
 	t.Parallel()
-	release := withRelease(t, "f2080e28")
+	release := withRelease(t, lastRelease)
 	s := newSite(t, 1, func(c *machinelab.Config) {
 		release(c)
 		c.Files["/etc/strake.yaml"] = machinelab.File{Content: calm}

@@ -24,7 +24,7 @@ import (
 	"github.com/strakeproject/strake/internal/certtest"
 )
 
-var comparedRelease = flag.String("release", "762f4f21", "commit that TestMeasureADeploy measures, too; empty for none")
+var comparedRelease = flag.String("release", lastRelease, "commit that TestMeasureADeploy measures, too; empty for none")
 
 // The rows of TestMeasureADeploy.
 const (
@@ -105,7 +105,7 @@ func bootContest(t *testing.T) *contest {
 	c.contenders = []*contender{{name: "Docker Compose and Caddy", script: "docker.sh"}, {name: "Strake", script: "strake.sh"}}
 	adjust := map[string]func(*machinelab.Config){"m1": withPeers(t)}
 	if *comparedRelease != "" {
-		c.contenders = append(c.contenders, &contender{name: "Strake " + *comparedRelease, script: "release.sh"})
+		c.contenders = append(c.contenders, &contender{name: "Strake " + *comparedRelease, script: "strake.sh"})
 		adjust["m3"] = withRelease(t, *comparedRelease)
 	}
 	cert, key := c.authority.Issue(t, "shop", shopName)

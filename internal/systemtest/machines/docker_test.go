@@ -220,7 +220,7 @@ func TestEmptyComposeVolumesWithCopiesKeepTheirOwners(t *testing.T) {
 
 func TestAComposeProjectOfTheLastReleaseKeepsItsDataThroughAnUpgrade(t *testing.T) {
 	t.Parallel()
-	release := withRelease(t, "762f4f21")
+	release := withRelease(t, lastRelease)
 	s := newSite(t, 1, func(c *machinelab.Config) {
 		release(c)
 		withImages(t)(c)
@@ -230,14 +230,13 @@ func TestAComposeProjectOfTheLastReleaseKeepsItsDataThroughAnUpgrade(t *testing.
 	const page = "php=1 rows=3 key=3 note=no"
 	for _, row := range []scenario{
 		{"the release starts", "podman load -q </images/servers.tar && ./strake up", "green", "green"},
-		{"it applies the project", "cp upgrade.yaml shop/compose.override.yaml && up shop && " + threeOrders, "get 8080", page},
+		{"it applies the project", "up shop && " + threeOrders, "get 8080", page},
 		{
 			"the upgrade restarts nothing",
 			"mark shop; new/strake upgrade",
 			"strake status | grep level; " + seeShop, fmt.Sprint("Cluster level: ", kv.MaxLevel, " ", page, " restarted= green"),
 		},
-		{"diff shows the new translation", "! fleetctl diff shop >diff", "grep ^+Service= diff | sort -u | cut -d= -f2; restarted shop", "cache db php web restarted="},
-		{"apply rolls it out", "up shop", "get 8081; " + seeShop, page + " " + page + " restarted=cache,db,php,web green"},
+		{"the next apply keeps the data", "up shop", "get 8081; get 8080; green", page + " " + page + " green"},
 		{"a second apply changes nothing", "mark shop; up shop >second && fleetctl diff shop", "cat second; " + seeShop, "Nothing to change " + page + " restarted= green"},
 		{"the data lasts", "mark shop; stop shop cache && start shop cache", seeShop, page + " restarted=cache green"},
 	} {

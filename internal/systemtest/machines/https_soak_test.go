@@ -7,27 +7,22 @@ import (
 	"testing"
 )
 
-// The clients come to m1. The firewall of m2 admits only the ports that the old version needs.
-func TestSoakHAProxyTakesTheRealPortsInAnUpgradeAndLosesNoRequest(t *testing.T) {
-	r := bootRack(t, 3, calm, withRelease(t, "762f4f21"))
+// A cluster keeps the file of ingress.service that version 0.3.0 has written. The test makes it from the present one.
+// The clients come to m1. The firewall of m2 admits only the ports that this version needed.
+func TestSoakAnOldProxyKeepsItsPortsInAnUpgradeAndLosesNoRequest(t *testing.T) {
+	r := bootRack(t, 3, calm, withRelease(t, lastRelease))
 	m1, m2 := r.machines[0], r.machines[1]
 	r.form()
+	run(t, m1, "strake https --all-machines && fleetctl cat ingress.service | grep -v ^Settings= >/root/ingress.service && strake https --off")
 	run(t, m1, "ip address add "+floatingAddr+"/24 dev eth0")
 	run(t, m2, "ufw logging off && ufw allow 2379,2380,49153,10080,10443/tcp && ufw allow 51820/udp && ufw --force enable")
 	write(t, m1, "/root/shop/web.container", strings.Replace(servedWeb, "Expose="+floatingAddr+":81", "MachineMetadata=hostname=m3", 1))
-	write(t, m1, "/root/api.service", pageServer("api", 8081, shopName+"/api"))
 	const viaM2 = "curl -fsSk -m 3 --connect-to ::10.77.0.2: " + byName
 	transcript(t, m1, `
-$ eventually strake status
-^Cluster level: 5$
-$ strake https --all-machines && fleetctl apply shop && systemctl show -P InvocationID ingress >before
+$ fleetctl start ./ingress.service && `+setOwnCertificate+` && fleetctl apply shop && systemctl show -P InvocationID ingress >before
 $ eventually `+viaM2)
 	l := r.startClients(byName, strings.Replace(byName, shopName, shopName+":10443", 1))
 	transcript(t, m1, `
-$ new/strake upgrade --only m1 && ! fleetctl start api.service
-needs cluster level 6
-$ ! strake https --all-machines --behind 192.0.2.0/24
-need cluster level 6
 $ new/strake upgrade
 $ eventually curl -fsSk --connect-to ::127.0.0.1: `+byName+`
 $ eventually nft list chain ip strake ports | grep -c 'left to a local process'

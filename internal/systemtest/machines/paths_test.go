@@ -135,12 +135,12 @@ func (r *rented) filter(rules string) {
 }
 
 func TestMachinesOfTwoVersionsJoinEachOtherInAVPNThatRestarts(t *testing.T) {
-	old := withRelease(t, "762f4f21")
+	old := withRelease(t, lastRelease)
 	t.Parallel()
 	r := bootRented(t, calm, []netlab.Access{netlab.Private, netlab.Private, netlab.Private}, old)
 	m1, m2, m3 := r.machines[0], r.machines[1], r.machines[2]
 	run(t, m1, "/root/strake up --address 10.0.0.1")
-	transcript(t, m2, "\n$ new/"+joinLine(t, m1)+"\n^m1 runs an earlier version\n^m2 .10.0.0.2. is up")
+	transcript(t, m2, "\n$ new/"+joinLine(t, m1)+"\n^m2 .10.0.0.2. is up")
 	r.join(m3, m2)
 	r.awaitHealthy(m2, threeMembers)
 

@@ -14,7 +14,7 @@ func TestARollingUpgradeRestartsNothingAndTheNextApplyBringsTheSafeDefaults(t *t
 	t.Parallel()
 	shared := map[string]string{"/mnt/backup": t.TempDir()}
 	const alerts = "alert: {command: 'true'}\n"
-	r := bootRack(t, 3, quickCopies+alerts, withLoopDevices, withRelease(t, "f2080e28"), func(c *machinelab.Config) { c.Devices = shared })
+	r := bootRack(t, 3, quickCopies+alerts, withLoopDevices, withRelease(t, lastRelease), func(c *machinelab.Config) { c.Devices = shared })
 	r.form()
 	m := r.unpack("defaults.txtar")
 	transcript(t, m, `

@@ -34,19 +34,14 @@ const (
 		"podman ps --all --sort names --format '{{.Names}} {{.ID}} {{.StartedAt}}'"
 )
 
-// Release 762f4f21 runs examples/shop with two changes: the site must publish its port on all addresses, and the user
-// must store the secret. m1 to m3 are the cluster. m4 stays empty until they are lost.
+// The last release runs examples/shop. m1 to m3 are the cluster. m4 stays empty until they are lost.
 func TestSoakTheShopGoesThroughAnUpgradeAndItsOldBackupsRestore(t *testing.T) {
 	folder, err := filepath.Abs("../../../examples/shop")
 	ok(t, err)
 	shared := map[string]string{"/mnt/backup": t.TempDir()}
-	r := bootRack(t, 4, quickCopies, withLoopDevices, withImages(t), withRelease(t, "762f4f21"), func(c *machinelab.Config) {
+	r := bootRack(t, 4, quickCopies, withLoopDevices, withImages(t), withRelease(t, lastRelease), func(c *machinelab.Config) {
 		c.Devices = shared
 		c.Programs["/example"] = folder
-		// A .build unit asks for Podman's default limits, which the host may not allow.
-		c.Files["/etc/containers/containers.conf.d/ulimits.conf"] = machinelab.File{
-			Content: "[containers]\ndefault_ulimits = [\"nofile=1024:4096\", \"nproc=4096:4096\"]\n",
-		}
 	})
 	cluster := r.machines[:3]
 	for _, m := range cluster {
@@ -55,9 +50,8 @@ func TestSoakTheShopGoesThroughAnUpgradeAndItsOldBackupsRestore(t *testing.T) {
 	r.form()
 	transcript(t, cluster[0], `
 $ eventually strake status
-^Cluster level: 5$
-$ cp -r /example `+sharedShop+` && sed -i s/127.0.0.1:8000:/8000:/ `+sharedShop+`/compose.yaml
-$ fleetctl secret set shop_db-password <`+sharedShop+`/db-password.txt
+^Cluster level: 6$
+$ cp -r /example `+sharedShop+`
 $ strake https --all-machines && `+setOwnCertificate+` && fleetctl apply `+sharedShop+`
 $ strake grant add ci --role admin >/mnt/backup/ci && `+toRepository+`
 $ eventually strake status`)
@@ -84,9 +78,8 @@ $ eventually strake status`)
 	// The machine with the data goes first. It sends its snapshots to the old release, which makes the backup.
 	transcript(t, m, `
 $ new/strake upgrade --only $(hostname)
-^Cluster level: 5$
-$ ! fleetctl apply `+sharedShop+`
-depends_on needs cluster level 6.*upgrade all machines first$
+^Cluster level: 6$
+$ fleetctl apply `+sharedShop+`
 $ `+withOldGrant(home)+` backup
 its restore is tested`)
 	awaitNewCopy(t, m)
@@ -102,7 +95,7 @@ $ ! strake upgrade /root/strake
 too old for cluster level
 $ `+withOldGrant(2)+` backup
 its restore is tested`)
-	for _, m := range cluster { // HAProxy has taken the real port
+	for _, m := range cluster {
 		transcript(t, m, "\n$ eventually curl -fsSk --connect-to ::127.0.0.1: https://"+shopName)
 	}
 	awaitNewCopy(t, m)
@@ -118,17 +111,12 @@ its restore is tested`)
 $ cp -r `+sharedShop+` stale && echo outdated >stale/db-password.txt && fleetctl apply -n stale
 ^store the changed secret shop_db-password
 $ ! fleetctl diff `+sharedShop+`
-^These units would restart: shop-db.container, shop-migrate.container, shop-web.container$
-$ journalctl --cursor-file=seen -n 1 && `+withOldGrant(home)+` apply `+sharedShop+`
-^build localhost/shop-migrate and localhost/shop-web
-$ journalctl --cursor-file=seen -o cat -t systemd | grep -oP '^Starting shop-\K(db|migrate|web)(?=.service)' | xargs | tee starts
-# The old files of the services that wait for db have Requires=, so these may start more than once.
-^db( migrate| web)* migrate( web)+$
+^\+Admit=own$
+$ `+withOldGrant(home)+` apply `+sharedShop+`
 $ fleetctl apply `+sharedShop+`
 ^Nothing to change$
 $ eventually strake status
 ^shop +yes +https://`+shopName+` +yes`)
-	t.Log("the starts of that apply: ", run(t, m, "cat /root/starts"))
 	closeShop()
 	customers.wantNoLoss("the next apply")
 	customers.wantEachOrderOnce(home)
@@ -142,7 +130,7 @@ $ eventually strake status`)
 	}
 	t.Logf("the old backup has %d of %d orders", len(restored), len(customers.acknowledged()))
 
-	// The old backup of the store has the build context, so the new machine builds the image by itself.
+	// The backups have no images, so the new machine builds them again.
 	for i := range cluster {
 		r.powerOff(i)
 	}
@@ -152,7 +140,9 @@ $ `+loadShopBases+`
 $ new/strake restore `+fromRepository+` --at `+oldTime+` </dev/null >advice && grep -F "add: --at `+oldTime+`" advice
 $ ! fleetctl volume restore --all --at `+oldTime+` </dev/null
 nothing has changed. To go on, add --yes$
-$ fleetctl volume restore --all --at `+oldTime+` --yes
+$ ! fleetctl volume restore --all --at `+oldTime+` --yes
+to build it again, run fleetctl apply
+$ fleetctl apply `+sharedShop+`
 $ eventually strake status | grep -E '^(shop |Problem)'
 # One machine has no room for the copy.
 \Ashop +yes .*\n(Problem: volume shop_data has 1 of 2 copies.*\n)?\z

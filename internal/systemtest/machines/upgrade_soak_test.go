@@ -10,16 +10,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-func TestSoakAnUpgradeFromLevel4RestartsNothingAndLosesNoRequest(t *testing.T) {
-	upgradeUnderRequests(t, "b4b5638", 4)
-}
-
-func TestSoakAnUpgradeFromLevel5RestartsNothingAndLosesNoRequest(t *testing.T) {
-	upgradeUnderRequests(t, "762f4f21", 5)
-}
-
-func upgradeUnderRequests(t *testing.T, release string, level int) {
-	r := bootRack(t, 3, calm, withRelease(t, release))
+func TestSoakAnUpgradeRestartsNothingAndLosesNoRequest(t *testing.T) {
+	r := bootRack(t, 3, calm, withRelease(t, lastRelease))
 	r.deployShop(3, guardedUnit)
 	m := r.serveImages()
 	write(t, m, "/root/notes/notes.container", "[Container]\nImage=10.77.0.1:5000/notes:latest\nRunInit=yes\nVolume=rows:/rows\n"+
@@ -43,7 +35,7 @@ $ ETCDCTL_API=3 etcdctl get color && etcdctl ls /runs | wc -l
 \Acolor\nred\n1\n\z`
 	transcript(t, m, `
 $ new/strake upgrade --only m1 && strake status
-^Cluster level: `+fmt.Sprint(level)+`$
+^Cluster level: 6$
 $ new/strake upgrade
 $ eventually strake status
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$

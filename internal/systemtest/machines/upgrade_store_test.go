@@ -57,7 +57,7 @@ func (m *plainMember) send(ctx context.Context, method, path, body string) (stri
 	return string(text), err
 }
 
-// writeAtRandom sends a write that some release knows. The others refuse it.
+// writeAtRandom sends a write of the v2 or the v3 API.
 func (m *plainMember) writeAtRandom(ctx context.Context, random *rand.Rand) {
 	dir := fmt.Sprint("/d", random.IntN(3))
 	key := fmt.Sprint(dir, "/", random.IntN(50))
@@ -96,41 +96,37 @@ func loopbackURL(t *testing.T) string {
 }
 
 // During the upgrade, two versions apply the same entries. Each member applies the end of its log again.
-func TestTheMembersHaveOneHashAfterAnUpgradeFromEachRelease(t *testing.T) {
+func TestTheMembersHaveOneHashAfterAnUpgrade(t *testing.T) {
 	present := filepath.Join(t.TempDir(), "etcd")
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", present, "../../../cmd/etcd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	for _, release := range []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21"} {
-		t.Run(release, func(t *testing.T) {
-			program, err := buildRelease(release, "etcd")
-			ok(t, err)
-			old := filepath.Join(t.TempDir(), "etcd")
-			ok(t, os.WriteFile(old, program, 0o755))
-			members := newPlainMembers(t)
-			for _, m := range members {
-				m.start(t, old)
-			}
+	program, err := buildRelease(lastRelease, "etcd")
+	ok(t, err)
+	old := filepath.Join(t.TempDir(), "etcd")
+	ok(t, os.WriteFile(old, program, 0o755))
+	members := newPlainMembers(t)
+	for _, m := range members {
+		m.start(t, old)
+	}
 
-			writing, stop := context.WithCancel(t.Context())
-			var writers sync.WaitGroup
-			defer writers.Wait()
-			defer stop()
-			for i, m := range members {
-				writers.Go(func() {
-					for random := rand.New(rand.NewPCG(uint64(i), 0)); wait.Sleep(writing, 3*time.Millisecond) == nil; {
-						m.writeAtRandom(writing, random)
-					}
-				})
+	writing, stop := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer stop()
+	for i, m := range members {
+		writers.Go(func() {
+			for random := rand.New(rand.NewPCG(uint64(i), 0)); wait.Sleep(writing, 3*time.Millisecond) == nil; {
+				m.writeAtRandom(writing, random)
 			}
-			for _, m := range members {
-				time.Sleep(3 * time.Second)
-				m.kill()
-				m.start(t, present, "--rollback-window=0")
-			}
-			awaitOneHash(t, members)
 		})
 	}
+	for _, m := range members {
+		time.Sleep(3 * time.Second)
+		m.kill()
+		m.start(t, present, "--rollback-window=0")
+	}
+	awaitOneHash(t, members)
 }
 
 func newPlainMembers(t *testing.T) (members []*plainMember) {

@@ -17,10 +17,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// lastRelease is the commit of version 0.1.0.
-const lastRelease = "5ace910"
-
-var buildLastRelease = sync.OnceValues(func() ([]byte, error) { return buildRelease(lastRelease, "strake") })
+// lastRelease is the commit of version 0.4.0, the only one that this version runs beside.
+const lastRelease = "f2080e28"
 
 // buildRelease returns a program of a commit.
 func buildRelease(commit, name string) ([]byte, error) {
@@ -46,13 +44,18 @@ func buildRelease(commit, name string) ([]byte, error) {
 // releaseBuilds has a function for each commit, so that tests share one build.
 var releaseBuilds sync.Map
 
+// programOf returns the program strake of a commit.
+func programOf(t *testing.T, commit string) []byte {
+	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() ([]byte, error) { return buildRelease(commit, "strake") }))
+	program, err := build.(func() ([]byte, error))()
+	ok(t, err)
+	return program
+}
+
 // withRelease makes /root/strake the program of a commit. The present version is /root/new/strake.
 func withRelease(t *testing.T, commit string) func(*machinelab.Config) {
-	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() ([]byte, error) { return buildRelease(commit, "strake") }))
-	old, err := build.(func() ([]byte, error))()
-	ok(t, err)
 	program := t.TempDir() + "/strake"
-	ok(t, os.WriteFile(program, old, 0o755))
+	ok(t, os.WriteFile(program, programOf(t, commit), 0o755))
 	return func(c *machinelab.Config) {
 		c.Programs["/root/new/strake"] = c.Programs["/root/strake"]
 		c.Programs["/root/strake"] = program
@@ -65,8 +68,7 @@ func bootLastRelease(t *testing.T) (*site, *machinelab.Machine) {
 	if exec.Command("git", "cat-file", "-e", lastRelease).Run() != nil {
 		t.Fatal("needs the history of the repository")
 	}
-	old, err := buildLastRelease() // before the parallel tests begin, which need the processors
-	ok(t, err)
+	old := programOf(t, lastRelease) // before the parallel tests begin, which need the processors
 	s := bootSite(t, 3, calm)
 	m := s.unpack("folders.txtar")
 	for i, next := range s.machines {
@@ -115,22 +117,25 @@ func (s *site) startLoad() (check func()) {
 	}
 }
 
-const untied = "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nUntie=db.service\n"
-
 func TestTheLastReleaseUpgradesUnderWrites(t *testing.T) {
 	s, m := bootLastRelease(t)
 	check := s.startLoad()
-	write(t, m, "/root/new/untied.service", untied)
+	write(t, m, "/root/new/plain.service", "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nPool=no\n")
+	const firstFormat = "/run/fleet/quadlet/notes.container.json" // as version 0.1.0 writes it
+	write(t, s.machines[1], firstFormat, `{"Main":"notes.service","Containers":["notes.service"],"Shared":null}`)
 	transcript(t, m, `
 $ ./strake upgrade --only m1 --only m3
-^  m2 holds back level 1: it runs an older version, or is out of reach$
-$ strake status && ! fleetctl apply new && ! fleetctl start new/untied.service && ! fleetctl cat untied.service
-^Cluster level: 0\n  m2 holds back level 1
-untied.service: line 4: Untie needs cluster level 1
-$ old/strake upgrade strake`)
+^  m2 holds back level 7: it runs an older version, or is out of reach$
+$ strake status && ! fleetctl apply new && ! fleetctl start new/plain.service && ! fleetctl cat plain.service
+^Cluster level: 6\n  m2 holds back level 7
+plain.service: line 4: Pool needs cluster level 7
+$ ! old/strake upgrade strake
+upgrade stopped at m2: .*fleetctl restart notes.container$`)
+	run(t, s.machines[1], "cmp /root/old/strake /usr/bin/strake && rm "+firstFormat)
+	run(t, m, "cd /root && old/strake upgrade strake")
 	awaitOutput(t, m, "strake status | grep level", fmt.Sprint("Cluster level: ", kv.MaxLevel))
 	transcript(t, m, `
-$ test -x /usr/bin/mk-docker-opts.sh && fleetctl apply new && ! strake upgrade old/strake
+$ fleetctl apply new && ! strake upgrade old/strake
 upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv.MaxLevel))
 	check()
 
@@ -138,7 +143,7 @@ upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv
 	run(t, s.machines[2], "strake leave --force")
 	transcript(t, s.machines[2], `
 $ ! old/`+strings.TrimSpace(run(t, m, "strake token"))+`
-join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 0`)
+join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 6`)
 }
 
 func TestAMachineRollsBackToTheLastRelease(t *testing.T) {
@@ -154,16 +159,18 @@ $ (cat strake; echo bad) >bad && ./strake upgrade --only m3 --only m1
 $ ! strake upgrade bad --only m2
 upgrade stopped at m2: the new version failed its trial .*picky.service fails its health check on m2.*, and the old one runs again
 $ strake status
-^Cluster level: 0$
+^Cluster level: 6$
 $ strake upgrade old/strake --only m3 && strake status | grep -c $(sha256sum old/strake | cut -c-7)
 ^2$`)
 	check()
 }
 
-func TestTheLastReleaseReturnsAfterAPowerCutButNotWithoutData(t *testing.T) {
+func TestTheLastReleaseReturnsAfterAPowerCut(t *testing.T) {
 	s, m := bootLastRelease(t)
 	run(t, m, "systemd-run --unit=up /root/strake upgrade --only m3")
-	awaitOutput(t, s.machines[2], "ls /etc/systemd/system/strake.service.d | grep -c ^upgrade", "1")
+	const isOnTrial = "test -e /etc/systemd/system/strake.service.d/upgrade.conf && " +
+		"cmp /root/strake /proc/$(systemctl show -P MainPID strake)/exe && systemctl is-active strake"
+	awaitOutput(t, s.machines[2], isOnTrial, "active")
 	transcript(t, m, `
 $ ! ./strake upgrade --only m2 && systemctl stop up
 another upgrade is running on m3`)
@@ -171,24 +178,16 @@ another upgrade is running on m3`)
 	s.powerOn(2)
 	s.awaitHealthy(m, threeMembers)
 	run(t, s.machines[2], "cmp /root/old/strake /usr/bin/strake")
-	transcript(t, m, `
-$ printf '[X-Fleet]\nMachineMetadata=hostname=m1\n' >>data/notes.container && fleetctl apply data && ./strake upgrade --only m1
-$ strake status; ! strake upgrade old/strake
-./data is in memory
-would start notes.container without the data of ./data
-$ fleetctl restart notes.container && ! strake upgrade old/strake
-would start notes.container without the data of ./data`)
 }
 
-func TestCopiesAndBackupsGoOnThroughAnUpgradeFromLevel5(t *testing.T) {
-	s := bootPools(t, 3, quickCopies, withRelease(t, "762f4f21"))
+func TestCopiesAndBackupsGoOnThroughAnUpgrade(t *testing.T) {
+	s := bootPools(t, 3, quickCopies, withRelease(t, lastRelease))
 	s.form()
 	m := s.unpack("copies.txtar")
 	check := s.startLoad()
 	transcript(t, m, `
 $ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wiki -- sh -c 'echo one >/pages/page'
-$ strake backup --to /mnt/backup/restic && ! (exec -a fleetctl new/strake backup)
-the server is too old to start a backup
+$ strake backup --to /mnt/backup/restic
 $ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && ! fleetctl backup
 # Only the volumes outside the pool have no backup yet.
 ^Saving and testing .*\n(volume rows\d: a backup outside the pool needs cluster level 7.*\n){3}\z
