@@ -7,13 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
-	"time"
 
 	"golang.org/x/term"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/node"
@@ -67,11 +64,3 @@ func progress(step string) {
 }
 
 func printStep(step string) { fmt.Fprintln(os.Stderr, terminal.Cell(step), "...") }
-
-// execute runs a program. The time limit allows for a job of systemd that waits for other units.
-func execute(ctx context.Context, argv ...string) error {
-	if _, err := command.Output(ctx, 5*time.Minute, argv...); err != nil {
-		return fmt.Errorf("%s: %w", strings.Join(argv, " "), err)
-	}
-	return nil
-}

@@ -17,13 +17,13 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/node/install"
 	"github.com/strakeproject/strake/unit/systemd"
 )
 
 const (
 	configFile = settings.File
-	// stateDir exists while this machine is in a cluster.
-	stateDir = "/var/lib/strake"
+	stateDir   = install.StateDir
 )
 
 type config struct {
@@ -126,7 +126,7 @@ func (cmd configCmd) Run() error {
 	if cmd.Level > kv.MaxLevel {
 		return fmt.Errorf("this version supports cluster levels up to %d", kv.MaxLevel)
 	}
-	if err := checkCandidate(); err != nil {
+	if err := install.CheckCandidate(); err != nil {
 		return err
 	}
 	c, err := loadConfig(cmd.File)

@@ -2,12 +2,8 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
 	"os"
 	"runtime/debug"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
@@ -15,15 +11,13 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/node/install"
 )
 
 // daemon is the node.Program of strake.service.
 type daemon struct {
-	log     *slog.Logger
-	program program
-
-	upgrading sync.RWMutex // held while a new program arrives
-	failures  sync.Map     // the error of each node.Part that this program adds
+	*install.Program
+	failures map[node.Part]error // the mistakes in the settings; immutable once the node runs
 }
 
 type daemonCmd struct{}
@@ -33,32 +27,33 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 	if err != nil {
 		return err
 	}
-	d := &daemon{log: service.Logger(os.Stderr, settings.Debug)}
-	if d.program, err = runningProgram(); err != nil {
+	log := service.Logger(os.Stderr, settings.Debug)
+	program, err := install.Open(installConfig(func(message string) { log.Info(message) }))
+	if err != nil {
 		return err
 	}
 	if err := settings.hideReceiver(configFile); err != nil {
-		d.log.Warn("failed to hide the receiver of alerts from local users", "err", err)
+		log.Warn("failed to hide the receiver of alerts from local users", "err", err)
 	}
+	d := daemon{Program: program, failures: map[node.Part]error{partOldSettings: settings.oldErr}}
 	cfg := settings.node()
-	cfg.Program, cfg.Logger = d, d.log
+	cfg.Program, cfg.Logger = d, log
 	cfg.Gateway.Users, err = settings.userIDs()
-	d.failures.Store(node.PartGateway, err) // a deleted user must not stop the machine
-	d.failures.Store(partOldSettings, settings.oldErr)
+	d.failures[node.PartGateway] = err // a deleted user must not stop the machine
 	n, err := node.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	go d.completeUpgrade(ctx)
+	go program.Complete(ctx)
 	go returnMemory(ctx)
 	self := n.Identity().Self()
-	d.log.Info("strake started", "version", build.Version(), "machine", self.Name, "address", self.Addr)
-	service.Notify(d.log, "READY=1") // without a quorum, too: the other machines may boot much later
+	log.Info("strake started", "version", build.Version(), "machine", self.Name, "address", self.Addr)
+	service.Notify(log, "READY=1") // without a quorum, too: the other machines may boot much later
 	context.AfterFunc(ctx, func() {
-		poweroff.Before(d.log, n.PreparePowerOff)
+		poweroff.Before(log, n.PreparePowerOff)
 		_ = n.Close(context.Background()) // Wait returns the error
 	})
-	go func() { _ = service.WatchdogFor(context.WithoutCancel(ctx), d.log, time.Minute, n.Stalled) }()
+	go func() { _ = service.WatchdogFor(context.WithoutCancel(ctx), log, time.Minute, n.Stalled) }()
 	return n.Wait()
 }
 
@@ -75,22 +70,12 @@ func returnMemory(ctx context.Context) {
 }
 
 // Describe implements node.Program.
-func (d *daemon) Describe(r *node.Report) {
-	r.Version, r.Program, r.Switching = build.Version(), d.program.hash, isSwitching()
-	for part, err := range d.failures.Range {
+func (d daemon) Describe(r *node.Report) {
+	d.Program.Describe(r)
+	r.Version = build.Version()
+	for part, err := range d.failures {
 		if err != nil {
-			r.Failures[part.(node.Part)] = fmt.Sprint(err)
+			r.Failures[part] = err.Error()
 		}
-	}
-	if reason, err := os.ReadFile(failureFile); err == nil {
-		r.RolledBack = strings.TrimSpace(string(reason))
-	}
-	if !d.upgrading.TryRLock() { // the script may be about to start
-		r.Switching = true
-		return
-	}
-	defer d.upgrading.RUnlock()
-	if !isSwitching() && exists(guardFile) {
-		r.Failures[node.PartUpgrade] = errInterrupted.Error()
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 )
@@ -60,7 +61,7 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 		if err := inspect(ctx); err != nil || self.Addr.IsValid() {
 			return err
 		}
-		return systemctl(ctx, "start", "network-online.target") // the routes choose the address
+		return command.Execute(ctx, "systemctl", "start", "network-online.target") // the routes choose the address
 	}
 	cfg := clientConfig()
 	cfg.Progress, cfg.Logger = nil, service.Logger(os.Stderr, false)
@@ -76,15 +77,15 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 
 func startEnrolled(ctx context.Context) error {
 	defer syscall.Sync()
-	return install(ctx)
+	return installHere(ctx)
 }
 
 // settleEnrollment lets a failed enrollUnit record that an operator has put the machine into a cluster.
 func settleEnrollment(ctx context.Context) {
-	if !exists(enrollDir) || systemctl(ctx, "is-failed", enrollUnit) != nil {
+	if _, err := os.Lstat(enrollDir); err != nil || command.Execute(ctx, "systemctl", "is-failed", enrollUnit) != nil {
 		return
 	}
-	if err := systemctl(ctx, "start", enrollUnit); err != nil {
+	if err := command.Execute(ctx, "systemctl", "start", enrollUnit); err != nil {
 		fmt.Fprintf(os.Stderr, "strake: %v\n", err)
 	}
 }

@@ -1,31 +1,13 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	_ "embed"
-	"errors"
 	"fmt"
-	"io"
-	"io/fs"
+	"maps"
 	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/release"
-	"github.com/strakeproject/strake/internal/settings"
-)
-
-//go:embed strake.service
-var serviceText []byte
-
-const (
-	serviceFile = "/etc/systemd/system/strake.service"
-	serviceLink = "/etc/systemd/system/multi-user.target.wants/strake.service"
-	// ownProgram is the file of this process, even if another file has taken its path.
-	ownProgram = "/proc/self/exe"
+	"github.com/strakeproject/strake/schedule/node/install"
 )
 
 type installCmd struct{}
@@ -34,129 +16,13 @@ func (installCmd) Run(ctx context.Context) error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
-	return install(ctx)
+	return installHere(ctx)
 }
 
-// install copies the program, and creates the links and the configuration file unless they exist. If the
-// machine is in a cluster, it also starts the service.
-func install(ctx context.Context) error {
-	path := programPath()
-	warn := func(message string) { fmt.Println(message + ".") }
-	if err := installProgram(path, warn); err != nil {
-		return err
-	}
-	if _, err := os.Stat(configFile); err != nil {
-		// Comment out the settings, so that a later version can change a default.
-		text := regexp.MustCompile(`(?m)^( +|)([a-z-]+: )`).ReplaceAll([]byte(settings.Defaults), []byte("$1#$2"))
-		if err := os.WriteFile(configFile, text, settings.Mode); err != nil {
-			return err
-		}
-	}
-	if _, err := os.Stat(stateDir); err != nil {
-		return nil
-	}
-	// "enable" reloads systemd. On a slow machine, the reload of each retry would use up the time of a start.
-	start := []string{"start"}
-	if text, _ := os.ReadFile(serviceFile); !bytes.Equal(text, serviceFor(path)) || !exists(serviceLink) {
-		start = []string{"enable", "--now"}
-		if err := os.WriteFile(serviceFile, serviceFor(path), 0o644); err != nil {
-			return err
-		}
-	}
-	if err := stopLocksmithd(ctx); err != nil {
-		return err
-	}
-	if _, err := installUnits(ctx, path, warn); err != nil {
-		return err
-	}
-	return systemctl(ctx, append(start, "strake.service")...)
+func installHere(ctx context.Context) error {
+	return install.Install(ctx, installConfig(func(message string) { fmt.Println(message + ".") }))
 }
 
-// installProgram copies this program to path, and links the other names to it. The image has them all.
-func installProgram(path string, warn func(message string)) error {
-	if release.IsImage("/") {
-		if !isSameFile(ownProgram, path) {
-			return errImage
-		}
-		return nil
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	if !isSameFile(ownProgram, path) {
-		if err := copyOwnProgram(path); err != nil {
-			return err
-		}
-	}
-	if dir := filepath.Dir(path); dir == optDir && !slices.Contains(filepath.SplitList(os.Getenv("PATH")), dir) {
-		warn("The programs are in " + dir + ": add it to your PATH")
-	}
-	return installLinks(path, warn)
-}
-
-// stopLocksmithd stops the package's daemon, whose unit is about to be hidden. It would reboot without a drain.
-func stopLocksmithd(ctx context.Context) error {
-	const name oldName = "locksmithd.service"
-	if exists(name.file()) || isAlias(name.alias()) || name.conflict() != "" || systemctl(ctx, "is-active", "--quiet", string(name)) != nil {
-		return nil
-	}
-	return systemctl(ctx, "stop", string(name))
-}
-
-// installLinks links the names of the other programs to path, unless they exist.
-func installLinks(path string, skipped func(message string)) error {
-	for name := range programs() {
-		link := filepath.Join(programDir(), name)
-		if err := os.Symlink(path, link); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-		if !isSameFile(link, path) {
-			skipped(link + " is another program, and stays")
-		}
-	}
-	return nil
-}
-
-func uninstallService(ctx context.Context) error {
-	if _, err := os.Stat(serviceFile); err != nil {
-		return nil
-	}
-	if err := systemctl(ctx, "disable", "--now", "strake.service"); err != nil {
-		return err
-	}
-	if err := removeOldNames(ctx); err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(serviceFile), os.RemoveAll(hashFile), removeNeedrestartFile(), systemctl(ctx, "daemon-reload"))
-}
-
-func systemctl(ctx context.Context, args ...string) error {
-	return execute(ctx, append([]string{"systemctl"}, args...)...)
-}
-
-// program is the file of a running process.
-type program struct{ path, hash string }
-
-func runningProgram() (p program, err error) {
-	if p.path, err = os.Executable(); err != nil {
-		return p, err
-	}
-	p.hash, err = cachedHash(ownProgram, hashFile)
-	return p, err
-}
-
-func copyOwnProgram(path string) error {
-	file, err := os.Open(ownProgram)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	return writeProgram(path, file)
-}
-
-func writeProgram(path string, content io.Reader) error {
-	if err := atomicfile.Write(path, content, atomicfile.Options{Mode: 0o755, Sync: true}); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return nil
+func installConfig(notify func(message string)) install.Config {
+	return install.Config{Links: slices.Sorted(maps.Keys(programs())), Notify: notify}
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/distro"
 	"github.com/strakeproject/strake/internal/release"
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/node/install"
 )
 
 type upCmd struct{ machineFlags }
@@ -96,7 +96,7 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	} else if err != nil {
 		return nil, err
 	}
-	if err := install(ctx); err != nil {
+	if err := installHere(ctx); err != nil {
 		return nil, fmt.Errorf("%w\nFix this, and continue with: strake install", err)
 	}
 	syscall.Sync()
@@ -138,14 +138,5 @@ func inspect(ctx context.Context) error {
 	if _, err := os.Stat(stateDir); err == nil {
 		return fmt.Errorf("this machine is in a cluster already (%s exists): run strake install to start it, or strake leave", stateDir)
 	}
-	// The first call may start dbus, and systemd then needs a moment to connect.
-	asking, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	if !exists("/run/systemd/system") || wait.Until(asking, func() error { return execute(asking, "busctl", "status", "org.freedesktop.systemd1") }) != nil {
-		return errors.New("this machine must run systemd and dbus")
-	}
-	if err := checkInstall(ctx); err != nil {
-		return fmt.Errorf("cannot install on this machine: %w", err)
-	}
-	return nil
+	return install.Check(ctx)
 }

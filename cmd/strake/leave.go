@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/node/install"
 )
 
 type leaveCmd struct {
@@ -57,7 +58,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	}
 
 	printStep("Stopping the units of this machine")
-	if err := uninstallService(ctx); err != nil {
+	if err := install.Uninstall(ctx); err != nil {
 		return err
 	}
 	unclean := node.Cleanup(ctx, clientConfig())

@@ -40,8 +40,11 @@ func readVariables(root fs.FS) (all variables, failed error) {
 	all = variables{}
 	for _, path := range oldFiles {
 		text, unreadable := fs.ReadFile(root, path)
+		if errors.Is(unreadable, fs.ErrNotExist) {
+			continue
+		}
 		lines, err := conffile.Parse(string(text), "#")
-		if err = cmp.Or(ignoreNotExist(unreadable), err); err != nil {
+		if err = cmp.Or(unreadable, err); err != nil {
 			failed = fmt.Errorf("/%s: %w", path, err)
 		}
 		for _, line := range lines {

@@ -5,9 +5,11 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/node/install"
 )
 
 type upgradeCmd struct {
@@ -16,7 +18,7 @@ type upgradeCmd struct {
 }
 
 func (cmd upgradeCmd) Run(ctx context.Context, c *node.Client) error {
-	content, err := os.ReadFile(cmp.Or(cmd.File, ownProgram))
+	content, err := os.ReadFile(cmp.Or(cmd.File, "/proc/self/exe"))
 	if err != nil {
 		return err
 	}
@@ -35,4 +37,27 @@ func (cmd upgradeCmd) Run(ctx context.Context, c *node.Client) error {
 		printLevel(level)
 	}
 	return err
+}
+
+// awaitReadyCmd waits until the daemon of this machine is ready.
+type awaitReadyCmd struct{}
+
+func (awaitReadyCmd) Run(ctx context.Context, c *node.Client) error { return awaitReady(ctx, c) }
+
+func awaitReady(ctx context.Context, c *node.Client) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	return c.Ready(ctx)
+}
+
+// tryVersionCmd is the step of an upgrade that judges the new daemon.
+type tryVersionCmd struct {
+	Repair bool `help:"Start the units that the rejected version has left down."`
+}
+
+func (cmd tryVersionCmd) Run(ctx context.Context, c *node.Client) error {
+	if cmd.Repair {
+		return install.Repair(ctx, c)
+	}
+	return install.Judge(ctx, c)
 }

@@ -19,6 +19,14 @@ func Output(ctx context.Context, limit time.Duration, argv ...string) ([]byte, e
 	return Pipe(ctx, limit, "", argv...)
 }
 
+// Execute runs a program, and names it in its error. The time limit allows for a job of systemd that waits for other units.
+func Execute(ctx context.Context, argv ...string) error {
+	if _, err := Output(ctx, 5*time.Minute, argv...); err != nil {
+		return fmt.Errorf("%s: %w", strings.Join(argv, " "), err)
+	}
+	return nil
+}
+
 // Pipe is like Output, with a text as the standard input.
 func Pipe(ctx context.Context, limit time.Duration, input string, argv ...string) ([]byte, error) {
 	var stdout bytes.Buffer

@@ -15,7 +15,7 @@ suggests: [systemd-resolved, podman]
 conflicts: [etcd, etcd-server, etcd-client, flannel]
 contents:
   - {src: "${TREE}/usr/", dst: /usr, expand: true}
-  - {src: ../../../cmd/strake/needrestart.conf, dst: /etc/needrestart/conf.d/strake-package.conf, packager: deb}
+  - {src: ../../../schedule/node/install/needrestart.conf, dst: /etc/needrestart/conf.d/strake-package.conf, packager: deb}
 scripts:
   postinstall: postinstall
   preremove: preremove

@@ -1,4 +1,6 @@
-package main
+//go:build linux
+
+package install
 
 import (
 	"cmp"
@@ -12,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -74,12 +77,12 @@ func checkFinal() error {
 
 var errInterrupted = errors.New("the last upgrade was interrupted: to roll it back, run: systemctl daemon-reload && systemctl restart strake")
 
-// Replace implements node.Program. It checks that the file runs here, accepts the configuration and
-// supports the level of the cluster, and then starts switchScript.
-func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader) (err error) {
-	d.upgrading.Lock()
-	defer d.upgrading.Unlock()
-	path := d.program.path
+// Replace implements [node.Program]. It checks that the file runs here, accepts the configuration and
+// supports the level of the cluster, and then starts the switch outside of the service.
+func (p *Program) Replace(ctx context.Context, c *node.Client, content io.Reader) (err error) {
+	p.upgrading.Lock()
+	defer p.upgrading.Unlock()
+	path := p.path
 	if err := checkFinal(); err != nil {
 		return err
 	}
@@ -93,28 +96,28 @@ func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader)
 	}()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	if err := execute(ctx, path+candidateSuffix, "config"); err != nil {
+	if err := command.Execute(ctx, path+candidateSuffix, "config"); err != nil {
 		return fmt.Errorf("the new version does not run there: %w", err)
 	}
 	clusterLevel := c.Identity().Level()
-	if err := execute(ctx, path+candidateSuffix, "config", fmt.Sprint("--level=", clusterLevel)); err != nil {
+	if err := command.Execute(ctx, path+candidateSuffix, "config", fmt.Sprint("--level=", clusterLevel)); err != nil {
 		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", clusterLevel)
 	}
-	if err := d.prepareSwitch(ctx, c); err != nil {
+	if err := p.prepareSwitch(ctx, c); err != nil {
 		return err
 	}
-	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
+	return command.Execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
 		"--property=RuntimeDirectory="+filepath.Base(switchDir), "sh", "-c", switchScript, "sh", path)
 }
 
-// checkCandidate returns an error if an upgrade is about to switch to this program, and the machine still needs version
+// CheckCandidate returns an error if an upgrade is about to switch to this program, and the machine still needs version
 // 0.4.0. The daemon of each version runs "config" with the new program, so that an earlier one stops its upgrade, too.
-func checkCandidate() error {
+func CheckCandidate() error {
 	path, err := os.Executable()
 	if err != nil || !strings.HasSuffix(path, "/strake"+candidateSuffix) {
 		return nil
 	}
-	id, err := trust.Load(stateDir)
+	id, err := trust.Load(StateDir)
 	if err != nil {
 		return ignoreNotExist(err)
 	}
@@ -122,13 +125,13 @@ func checkCandidate() error {
 }
 
 // prepareSwitch writes the files for the trial and for the way back.
-func (d *daemon) prepareSwitch(ctx context.Context, c *node.Client) error {
+func (p *Program) prepareSwitch(ctx context.Context, c *node.Client) error {
 	baseline, err := c.Baseline(ctx)
 	if err != nil {
 		return err
 	}
 	before, _ := json.Marshal(baseline) // cannot fail
-	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile), copyOwnProgram(d.program.path+".old"))
+	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile), copyOwnProgram(p.path+".old"))
 	if err != nil {
 		return err
 	}
@@ -139,5 +142,5 @@ func writeGuard(ctx context.Context) error {
 	if err := writeUnit(guardFile, []byte(guardText)); err != nil {
 		return err
 	}
-	return execute(ctx, "sync", filepath.Dir(serviceFile)) // the folder of guardFile may be new
+	return command.Execute(ctx, "sync", filepath.Dir(serviceFile)) // the folder of guardFile may be new
 }

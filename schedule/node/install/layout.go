@@ -1,4 +1,6 @@
-package main
+//go:build linux
+
+package install
 
 import (
 	"bytes"
@@ -9,10 +11,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 const (
@@ -57,8 +63,22 @@ func oldNameDir() string {
 	return firstWritable("/usr/local/lib/systemd/system", attached)
 }
 
-// checkInstall returns an error if install would fail. It leaves no file behind.
-func checkInstall(ctx context.Context) error {
+// Check returns an error if Install would fail, or if the host cannot run the service. It leaves no file behind.
+func Check(ctx context.Context) error {
+	// The first call may start dbus, and systemd then needs a moment to connect.
+	asking, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	askSystemd := func() error { return command.Execute(asking, "busctl", "status", "org.freedesktop.systemd1") }
+	if !exists("/run/systemd/system") || wait.Until(asking, askSystemd) != nil {
+		return errors.New("this machine must run systemd and dbus")
+	}
+	if err := checkFiles(ctx); err != nil {
+		return fmt.Errorf("cannot install on this machine: %w", err)
+	}
+	return nil
+}
+
+func checkFiles(ctx context.Context) error {
 	for _, path := range []string{serviceFile, "/run/systemd/system/strake.service"} {
 		if text, err := os.ReadFile(path); err == nil && len(text) == 0 {
 			return fmt.Errorf("%s masks strake.service: remove it", path)
@@ -71,8 +91,8 @@ func checkInstall(ctx context.Context) error {
 	} else if !isSameFile(ownProgram, programPath()) {
 		return errImage
 	}
-	if !exists(configFile) {
-		dirs = append(dirs, filepath.Dir(configFile))
+	if !exists(settings.File) {
+		dirs = append(dirs, filepath.Dir(settings.File))
 	}
 	for _, dir := range dirs {
 		if err := checkWritable(dir); err != nil {
@@ -87,7 +107,7 @@ func checkInstall(ctx context.Context) error {
 	if err := copyOwnProgram(trial); err != nil {
 		return err
 	}
-	return execute(ctx, trial, "--version")
+	return command.Execute(ctx, trial, "--version")
 }
 
 // firstWritable returns the first directory that can take files, or else the last one.

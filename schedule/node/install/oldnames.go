@@ -1,4 +1,6 @@
-package main
+//go:build linux
+
+package install
 
 import (
 	"bytes"
@@ -10,10 +12,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -35,32 +35,6 @@ const (
 
 	partOldNames node.Part = "old service names"
 )
-
-// completeUpgrade installs the files that belong to this version, because an upgrade replaces only the
-// program. It waits until the upgrade is final, so that a rollback finds the files of its own version.
-func (d *daemon) completeUpgrade(ctx context.Context) {
-	isUpgrade := isSwitching()
-	skipped := func(message string) { d.log.Info(message) }
-	for pause := time.Duration(0); ; pause = 3 * time.Second {
-		if wait.Sleep(ctx, pause) != nil {
-			return
-		}
-		if wait.Until(ctx, checkFinal) != nil {
-			return
-		}
-		changed, err := installUnits(ctx, d.program.path, skipped)
-		if changed {
-			// This starts the names if systemd lacks Upholds=. The default job mode would cancel a stop of strake.
-			err = systemctl(ctx, "start", "--no-block", "--job-mode=fail", "strake.service")
-		}
-		if isUpgrade {
-			err = errors.Join(err, installLinks(d.program.path, skipped))
-		}
-		if d.failures.Store(partOldNames, err); err == nil {
-			return
-		}
-	}
-}
 
 // installUnits brings strake.service up to date, and creates the old names in place of the aliases
 // of earlier versions. It calls skipped with a message for each name that is not available. If all files are
