@@ -82,7 +82,7 @@ type Config struct {
 	LogCapBytes int64
 	// CacheBytes is the size of the database's block cache. The other caches and buffers are
 	// proportional to it. They fill up even if clients only refresh TTLs. Default: they grow to some hundred MiB
-	// during fast writes, and shrink at rest, see CacheBytes in package kv/state.
+	// during fast writes, and shrink at rest.
 	CacheBytes int64
 
 	// VerifyInterval is the time between two checks, in which the member reads all its files and compares its

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/strakeproject/strake/kv/state"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/kv/state"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 

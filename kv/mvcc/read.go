@@ -11,7 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/strakeproject/strake/kv/state"
+	"github.com/strakeproject/strake/kv/internal/state"
 )
 
 // A view reads one state of the store: a snapshot for a reader, or the batch for Apply.

@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv/internal/salvage"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/internal/stored"
-	"github.com/strakeproject/strake/kv/state"
 )
 
 // Affected names the keys and the settings in a range of the database.

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
-	"github.com/strakeproject/strake/kv/state"
+	"github.com/strakeproject/strake/kv/internal/state"
 )
 
 // Config configures a Store. Give all members of a cluster the same values.

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 

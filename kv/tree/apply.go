@@ -11,8 +11,8 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/internal/stored"
-	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 

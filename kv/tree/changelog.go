@@ -9,8 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/internal/stored"
-	"github.com/strakeproject/strake/kv/state"
 )
 
 // An eventBatch is one record of the changelog and holds consecutive events. It never spans

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/state"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 
