@@ -66,12 +66,12 @@ linters:
           deny: [{pkg: github.com/strakeproject/strake, desc: unit imports no other folder}]
         kv:
           list-mode: lax
-          files: ["${base-path}/kv/**", "!${base-path}/kv/{internal/state,mvcc,rpc}/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**", "!${base-path}/kv/cluster/**", "!${base-path}/kv/server/**"]
+          files: ["${base-path}/kv/**", "!${base-path}/kv/{internal/state,internal/tree,mvcc,rpc}/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**", "!${base-path}/kv/cluster/**", "!${base-path}/kv/server/**"]
           allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: kv imports no other folder}]
         kv-replicated:
           list-mode: lax
-          files: ["${base-path}/kv/{internal/state,mvcc,rpc}/**", "${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**", "${base-path}/kv/server/**"]
+          files: ["${base-path}/kv/{internal/state,internal/tree,mvcc,rpc}/**", "${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**", "${base-path}/kv/server/**"]
           allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/raftstore, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:

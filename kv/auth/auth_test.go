@@ -16,7 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 func open(t *testing.T, s kv.Store) *auth.Authority {

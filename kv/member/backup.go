@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/seglog"

@@ -1,6 +1,6 @@
 // Package member runs one member of a replicated key-value store, like one etcd
 // process, inside a Go program. It combines raft (package raftstore) with the key
-// space of kv/tree.
+// spaces of etcd.
 //
 //	m, err := member.Open(ctx, member.Config{Name: "one", DataDir: dir})
 //	if err != nil {

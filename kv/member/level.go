@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )

@@ -14,8 +14,8 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/seglog"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
 

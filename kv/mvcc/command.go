@@ -11,7 +11,7 @@ import (
 //
 //	code(1) request ID(8) checked(1) user(length and bytes) arguments
 //
-// The codes of kv/tree are below these. A later version must use a new code for new arguments.
+// The codes of kv/internal/tree are below these. A later version must use a new code for new arguments.
 const (
 	codeOp      = 0x80 + iota // Op
 	codeCompact               // revision

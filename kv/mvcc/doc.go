@@ -1,5 +1,5 @@
 // Package mvcc is the key space of the etcd v3 API: flat keys with revisions, transactions, leases and
-// watches. It shares no data with the v2 key space of kv/tree, and imports no gRPC. Package kv/rpc serves
+// watches. It shares no data with the v2 key space, and imports no gRPC. Package kv/rpc serves
 // it to the clients of etcd.
 //
 // Get a [Store] from Member.V3 of package kv/member, or from [OpenLocal] for one process:

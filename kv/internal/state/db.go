@@ -235,11 +235,11 @@ func (db *DB) blobPolicy() pebble.ValueSeparationPolicy {
 
 // fileBorders are the keys at which a new file begins. A compaction rewrites all files that its input overlaps,
 // so a file with the end of one large table and the start of the next would draw in both tables.
-// The borders surround the undo records and the current records of kv/mvcc, and the changelog of kv/tree.
+// The borders surround the undo records and the current records of kv/mvcc, and the changelog of kv/internal/tree.
 const fileBorders = "HILef"
 
 // storagePolicy stores history in blob files, so that compactions copy only the keys. The files of deleted
-// history can be removed whole. This holds for the changelog of kv/tree, and during fast writes for the undo
+// history can be removed whole. This holds for the changelog of kv/internal/tree, and during fast writes for the undo
 // records of kv/mvcc. Slow writes would leave a small file of these with each flush.
 func (db *DB) storagePolicy(start []byte) (policy pebble.SpanPolicy, end []byte, err error) {
 	isChangelog := bytes.HasPrefix(start, []byte("e"))

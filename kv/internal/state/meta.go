@@ -16,7 +16,7 @@ import (
 // Meta is the record that each batch stores together with its changes.
 type Meta struct {
 	Position raftstore.Position
-	// Index is the store index of kv/tree. The format of the record has it between the other fields.
+	// Index is the store index of kv/internal/tree. The format of the record has it between the other fields.
 	Index uint64
 	// Clock is the cluster's clock at the last command. It never decreases.
 	Clock int64

@@ -1,8 +1,8 @@
 // Package state owns the database of a member: one Pebble database, its position in the raft log, and its
-// checkpoints. The key spaces of kv/tree and kv/mvcc are [Section]s of it. They write to one batch, so a
+// checkpoints. The key spaces of the packages tree and mvcc are [Section]s of it. They write to one batch, so a
 // crash, a snapshot or a backup has all of them at the same log entry.
 //
-// The first byte of a database key is its table. This package has the keys "ma", "mc", "mf" and "mp". kv/tree has
+// The first byte of a database key is its table. This package has the keys "ma", "mc", "mf" and "mp". Package tree has
 // the other tables with a lower-case letter, and kv/mvcc has the upper-case letters.
 //
 // The database needs no write-ahead log, because each batch contains its position in the raft
@@ -51,7 +51,7 @@ type Config struct {
 // If a Section has a method Shrink(), the Machine calls it when its buffers shrink after fast writes. Shrink
 // frees the caches of the section. It must not acquire the database, or wait for a reader.
 //
-// The hash covers, and Salvage repairs, only the sections of kv/tree and kv/mvcc.
+// The hash covers, and Salvage repairs, only the sections of kv/internal/tree and kv/mvcc.
 type Section interface {
 	// Owns reports whether a command is for this section. The first section gets all commands that no
 	// other section owns.

@@ -25,7 +25,7 @@ import (
 
 var _ raftstore.Verifier = (*Machine)(nil)
 
-// hashCommand is the command of [Machine.HashCommand]. The codes of kv/tree and kv/mvcc are below its byte.
+// hashCommand is the command of [Machine.HashCommand]. The codes of kv/internal/tree and kv/mvcc are below its byte.
 var hashCommand = []byte{0xff}
 
 // hashLevel is the cluster level of hashCommand.

@@ -2,14 +2,7 @@
 // conditional writes and watches. It is a state machine for raft and keeps its
 // data in Pebble.
 //
-// A single process uses a [Local], which needs no cluster:
-//
-//	store, err := tree.NewLocal()
-//	if err != nil {
-//		log.Fatal(err)
-//	}
-//	defer store.Close()
-//	_, err = store.Set(ctx, "/config/color", "red", kv.SetOptions{})
+// A single process uses a [Local], which needs no cluster. The public package kv/tree shows a small part of it.
 //
 // In a cluster each member has a [Tree], and a [raftstore.Node] applies the raft
 // log to it. Package kv/member combines the two. A program that does this itself must
@@ -72,5 +65,5 @@
 //
 // To repeat the measurement:
 //
-//	go test -run - -bench 'Apply//batch=10$' -benchtime 300000x -count 3 ./kv/tree
+//	go test -run - -bench 'Apply//batch=10$' -benchtime 300000x -count 3 ./kv/internal/tree
 package tree

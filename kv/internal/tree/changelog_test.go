@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
 

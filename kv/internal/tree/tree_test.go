@@ -17,7 +17,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/storetest"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
 

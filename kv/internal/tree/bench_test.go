@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -70,7 +70,7 @@ func (a *applier) apply(batch []raftstore.Command) {
 // BenchmarkApply sets random keys. It includes the background work of Pebble. To
 // include many flushes, run:
 //
-//	go test -run - -bench Apply/keys=10000/ -benchtime 500000x ./kv/tree
+//	go test -run - -bench Apply/keys=10000/ -benchtime 500000x ./kv/internal/tree
 func BenchmarkApply(b *testing.B) {
 	for _, c := range []struct{ keys, cacheMiB int }{{10_000, 0}, {1_000_000, 0}, {1_000_000, 128}} {
 		b.Run(fmt.Sprintf("keys=%d,cache=%d", c.keys, c.cacheMiB), func(b *testing.B) {

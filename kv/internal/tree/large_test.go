@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 func TestTheEndOfALargeLeaseHasAllItsEvents(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 func TestHistoryGoesBackAsFarAsItsLimitsSay(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 // A crashingFS is an in-memory file system that records, at random moments, what a crash

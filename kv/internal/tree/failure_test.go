@@ -18,7 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/pebbleguard"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 // A faultyFS is an in-memory file system. After a given number of write operations, the

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/internal/tree"
 )
 
 // commands are the seeds of the fuzz test.

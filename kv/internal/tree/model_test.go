@@ -14,8 +14,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/memory"
-	"github.com/strakeproject/strake/kv/tree"
 )
 
 // TestTreeBehavesLikeTheModel runs random operations on a Local and on a memory.Store,
