@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/tree"
@@ -28,7 +29,7 @@ func (m *Member) lead(ctx context.Context, term uint64) {
 	var wg sync.WaitGroup
 	wg.Go(func() { m.expireNodes(ctx) })
 	wg.Go(func() { m.expireLeases(ctx, term) })
-	wg.Go(func() { m.v3.Lead(ctx, term) })
+	wg.Go(func() { friend.Of(m.v3).Lead(ctx, term) })
 	wg.Go(func() { m.promoteLearners(ctx) })
 	wg.Go(func() { m.dropRemovedMembers(ctx) })
 	wg.Wait()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -75,7 +76,7 @@ func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 		return err
 	}
 	return copied.rewrite(ctx, func(t *tree.Tree, v3 *mvcc.Store) error {
-		return errors.Join(t.SkipIndexes(n), v3.SkipRevisions(int64(n)))
+		return errors.Join(t.SkipIndexes(n), friend.Of(v3).SkipRevisions(int64(n)))
 	})
 }
 
@@ -101,7 +102,9 @@ func (c *Config) completeRestore(ctx context.Context, err error) error {
 	const step, tick = 1_000_000_000, 10 * time.Microsecond
 	byClock := int64(time.Since(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)) / tick)
 	if err == nil {
-		err = c.rewrite(ctx, func(_ *tree.Tree, v3 *mvcc.Store) error { return v3.SkipRevisions(max(step, byClock-v3.Revision())) })
+		err = c.rewrite(ctx, func(_ *tree.Tree, v3 *mvcc.Store) error {
+			return friend.Of(v3).SkipRevisions(max(step, byClock-v3.Revision()))
+		})
 	}
 	if err != nil {
 		err = errors.Join(err, os.RemoveAll(c.memberDir()))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/raftstore"
@@ -117,7 +118,7 @@ func (m *Member) runRenewal() {
 // answer is the leader's side of runRenewal, and of the requests of the v3 key space.
 func (m *Member) answer(term uint64, ids []byte) (renewed []byte) {
 	if len(ids)%8 == 1 {
-		return m.v3.Answer(term, ids)
+		return friend.Of(m.v3).Answer(term, ids)
 	}
 	for ; len(ids) >= 8; ids = ids[8:] {
 		if m.tree.RenewLease(term, kv.LeaseID(binary.BigEndian.Uint64(ids))) {

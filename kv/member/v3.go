@@ -11,8 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -36,26 +38,26 @@ func (m *Member) WaitLevel(ctx context.Context, level int) error {
 }
 
 // newState returns the state machine with both key spaces. The replicator may be nil if no node runs.
-func (c *Config) newState(r mvcc.Replicator) (*tree.Tree, *mvcc.Store) {
+func (c *Config) newState(r state.Replicator) (*tree.Tree, *mvcc.Store) {
 	cfg := c.V3
 	cfg.Logger = cmp.Or(cfg.Logger, c.Logger)
 	cfg.MinLeaseTTL = cmp.Or(cfg.MinLeaseTTL, c.ElectionTimeout*3/2)
 	cfg.WatchBytes = cmp.Or(cfg.WatchBytes, int(c.CacheBytes/8), 1<<20)
-	v3 := mvcc.New(cfg, r)
-	return tree.NewShared(tree.Config{CacheBytes: c.CacheBytes, Logger: c.Logger}, v3.Section()), v3
+	v3 := friend.Of(cfg).New(cfg, r)
+	return tree.NewShared(tree.Config{CacheBytes: c.CacheBytes, Logger: c.Logger}, friend.Of(v3).Section()), v3
 }
 
 // levels knows the commands of both key spaces.
 type levels struct{ tree.Levels }
 
 func (l levels) CommandLevel(cmd []byte) (int, error) {
-	if mvcc.IsCommand(cmd) {
+	if friend.Of(mvcc.Config{}).IsCommand(cmd) {
 		return kv.V3Level, nil
 	}
 	return l.Levels.CommandLevel(cmd)
 }
 
-// replicator is the mvcc.Replicator of a Member. No call takes longer than the request timeout.
+// replicator is the state.Replicator of a Member. No call takes longer than the request timeout.
 type replicator struct{ *Member }
 
 var errNoV3 = fmt.Errorf("%w: the v3 key space needs cluster level %d", errors.ErrUnsupported, kv.V3Level)

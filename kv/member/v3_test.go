@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -73,9 +74,9 @@ func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
 		l, f := c.leader()
 		leader, follower, ctx := c.members[l], c.members[f], t.Context()
 		first := putV3(t, follower, "first", "")
-		stream := follower.V3().NewStream()
+		stream := friend.Of(follower.V3()).NewStream()
 		defer stream.Close()
-		if _, err := stream.Watch(mvcc.Watch{Span: mvcc.Prefix("k")}); err != nil {
+		if _, _, err := stream.Watch(0, mvcc.Watch{Span: mvcc.Prefix("k")}); err != nil {
 			t.Fatal(err)
 		}
 		c.net.isolate(f)
@@ -92,7 +93,7 @@ func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
 		c.net.heal()
 		for next := first + 1; next <= last; {
 			<-stream.Ready()
-			changes, err := stream.Poll(ctx)
+			_, changes, err := stream.Poll(ctx)
 			for _, e := range changes.Events {
 				if next++; e.KeyValue.ModRevision != next-1 {
 					t.Fatalf("got the event of revision %d, want %d", e.KeyValue.ModRevision, next-1)

@@ -79,10 +79,10 @@ type caller struct {
 // verified the name. While access control is disabled, all users may do everything.
 //
 // A Store that does not come from As may always do everything.
-func (s *Store) As(user string) *Store { return &Store{core: s.core, caller: caller{true, user}} }
+func (s *Store) As(user string) *Store { return s.storeFor(caller{true, user}) }
 
 // User returns the argument of [Store.As].
-func (s *Store) User() string { return s.caller.user }
+func (s plumbing) User() string { return s.caller.user }
 
 // Access returns the users and roles that this member has applied. It needs no permission. Do not modify
 // the result.
@@ -90,7 +90,7 @@ func (s *Store) Access() *Access { return &s.currentHead().Access }
 
 // CheckRoot fails with ErrUserEmpty or ErrPermissionDenied unless the user has the role root, as far as this
 // member knows.
-func (s *Store) CheckRoot() error { return s.currentHead().checkRoot(s.caller) }
+func (s plumbing) CheckRoot() error { return s.currentHead().checkRoot(s.caller) }
 
 // ChangeAccess changes the users and roles. It needs the role root.
 func (s *Store) ChangeAccess(ctx context.Context, c AccessChange) error {
@@ -101,7 +101,7 @@ func (s *Store) ChangeAccess(ctx context.Context, c AccessChange) error {
 
 // Secret returns random bytes that all members share, for signing tokens. The first call creates them. It
 // needs no permission.
-func (s *Store) Secret(ctx context.Context) ([]byte, error) {
+func (s plumbing) Secret(ctx context.Context) ([]byte, error) {
 	if s.currentHead().Secret == nil {
 		if _, err := s.propose(ctx, appendBytes(s.command(codeSecret, 0), []byte(rand.Text()))); err != nil {
 			return nil, err

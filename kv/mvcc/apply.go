@@ -51,7 +51,7 @@ type outcome struct {
 // section has the methods of a Store that only its state.Machine may call.
 type section struct{ *core }
 
-func (section) Owns(cmd []byte) bool { return IsCommand(cmd) }
+func (section) Owns(cmd []byte) bool { return isCommand(cmd) }
 
 func (s section) Load(db *state.DB, _ state.Meta) error {
 	h, err := readHead(db)

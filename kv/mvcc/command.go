@@ -27,9 +27,7 @@ const (
 	endOfCodes
 )
 
-// IsCommand reports whether this version knows a command of the raft log as one of the v3 key space. Such a
-// command needs [kv.V3Level].
-func IsCommand(cmd []byte) bool { return len(cmd) > 0 && cmd[0] >= codeOp && cmd[0] < endOfCodes }
+func isCommand(cmd []byte) bool { return len(cmd) > 0 && cmd[0] >= codeOp && cmd[0] < endOfCodes }
 
 // The kinds of an encoded Op.
 const (

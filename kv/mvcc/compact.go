@@ -35,7 +35,7 @@ func (s *Store) Clean(ctx context.Context) error {
 // Defragment calls Clean, and then returns the space of all deleted data to the file system of this member.
 // A member also does this by itself after a large compaction. Defragment needs the role root.
 func (s *Store) Defragment(ctx context.Context) error {
-	if err := s.CheckRoot(); err != nil {
+	if err := s.currentHead().checkRoot(s.caller); err != nil {
 		return err
 	}
 	if err := s.Clean(ctx); err != nil {
@@ -160,7 +160,7 @@ func (x *applier) clean() error {
 // SkipRevisions raises the revision by n and compacts the history, so that clients notice the loss of
 // writes that they have seen. The change is not replicated:
 // call it right after the database was opened, on the first member of a new cluster.
-func (s *Store) SkipRevisions(n int64) error {
+func (s plumbing) SkipRevisions(n int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	db := s.db.Acquire()

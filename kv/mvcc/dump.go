@@ -59,7 +59,7 @@ func (s *Store) Import(ctx context.Context, d Dump) error {
 	if _, err := s.proposeAsRoot(ctx, appendBytes(binary.AppendVarint(s.command(codeImport, len(access)), d.Revision+1), access)); err != nil {
 		return err
 	}
-	s = &Store{core: s.core} // the caller may be unknown to the imported users
+	s = s.storeFor(caller{}) // the caller may be unknown to the imported users
 	s.importing.Lock()       // a key would outlive a lease that ends before the key arrives
 	defer s.importing.Unlock()
 	for _, l := range d.Leases {

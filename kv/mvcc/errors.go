@@ -5,7 +5,7 @@ import "errors"
 // An Error is the reason why the store has refused a request. The request has changed nothing. The text is
 // the one of etcd, without the prefix "etcdserver: ".
 //
-// Other errors come from the [Replicator]. After those, a write may or may not have been applied, unless
+// Other errors come from the cluster. After those, a write may or may not have been applied, unless
 // the error matches kv.ErrNotApplied.
 type Error string
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -33,8 +34,8 @@ func TestALargeDeletionKeepsItsHistoryAndItsEvents(t *testing.T) {
 	t.Parallel()
 	store, ctx := open(t, "", mvcc.Config{}), t.Context()
 	values := fillLarge(t, store.Store, 20)
-	before, stream := store.Revision(), store.NewStream()
-	must(stream.Watch(mvcc.Watch{Span: mvcc.Prefix("big/"), Previous: true}))
+	before, stream := store.Revision(), friend.Of(store).NewStream()
+	addWatch(stream, mvcc.Watch{Span: mvcc.Prefix("big/"), Previous: true})
 	all, past := mvcc.Prefix("big/"), mvcc.Range{Span: mvcc.Prefix("big/"), Revision: before}
 	res := must(store.Do(ctx, txn(mvcc.Op{Delete: &mvcc.Delete{Span: all, Previous: true}}, get(all), mvcc.Op{Range: &past}, put("z", "1"), get(mvcc.Key("z")))))
 	if gone, z := res.Results[1].Count, describe(res.Results[4].KeyValues...); gone != 0 || z != `"z"="1"(22,22,v1)` {
@@ -79,7 +80,7 @@ func (f *failing) Apply(c *raftstore.Command, results []byte) ([]byte, error) {
 func TestAnInterruptedLargeEntryIsAppliedOnce(t *testing.T) {
 	t.Parallel()
 	var r recorder
-	client, ctx := mvcc.New(mvcc.Config{}, &r), t.Context()
+	client, ctx := newStore(&r), t.Context()
 	fillLarge(t, client, 12)
 	filled := len(r.commands)
 	for i := range 36 {
@@ -87,8 +88,8 @@ func TestAnInterruptedLargeEntryIsAppliedOnce(t *testing.T) {
 	}
 	_, _ = client.Delete(ctx, mvcc.Delete{Span: mvcc.Span{Key: []byte("big/01"), End: []byte("c")}})
 	apply := func(dir string, level, crashAt int) (position uint64, result string) {
-		store := mvcc.New(mvcc.Config{}, &r)
-		machine := state.New(state.Config{CacheBytes: 16 << 20}, &failing{Section: store.Section(), n: crashAt})
+		store := newStore(&r)
+		machine := state.New(state.Config{CacheBytes: 16 << 20}, &failing{Section: friend.Of(store).Section(), n: crashAt})
 		defer func() { must(0, machine.Close()) }()
 		position = must(machine.Open(ctx, dir)).Index
 		for i, entry := range [][][]byte{r.commands[:filled], r.commands[filled:]}[position:] {
@@ -165,10 +166,10 @@ func TestResumedWatchesGetExactlyTheirEvents(t *testing.T) {
 	t.Parallel()
 	r, ctx := rand.New(rand.NewPCG(1, 0)), t.Context()
 	store := open(t, "", mvcc.Config{WatchBytes: 1 << 10})
-	everything := store.NewStream()
-	must(everything.Watch(mvcc.Watch{Span: mvcc.Prefix("")}))
+	everything := friend.Of(store).NewStream()
+	addWatch(everything, mvcc.Watch{Span: mvcc.Prefix("")})
 	var events []mvcc.Event
-	stream, compacted := store.NewStream(), int64(1)
+	stream, compacted := friend.Of(store).NewStream(), int64(1)
 	for step := range 3000 {
 		op := put(string(randomKey(r)), fmt.Sprint(step))
 		if r.IntN(5) == 0 {
@@ -185,7 +186,7 @@ func TestResumedWatchesGetExactlyTheirEvents(t *testing.T) {
 		if step%10 != 0 {
 			continue
 		}
-		created, err := stream.Watch(w)
+		id, _, err := stream.Watch(0, w)
 		if errors.Is(err, mvcc.ErrEmptyWatch) {
 			continue
 		}
@@ -199,11 +200,11 @@ func TestResumedWatchesGetExactlyTheirEvents(t *testing.T) {
 				want = append(want, describeEvent(e))
 			}
 		}
-		if progress, _ := stream.Progress(created.ID); !slices.Equal(got, want) || progress != revision {
+		if progress, _ := stream.Progress(id); !slices.Equal(got, want) || progress != revision {
 			t.Fatalf("step %d: %+v gets %q up to %d, want %q up to %d", step, w, got, progress, want, revision)
 		}
-		stream.Cancel(created.ID)
-		must(store.NewStream().Watch(w)) // keeps the history of the span for the next watch
+		stream.Cancel(id)
+		addWatch(friend.Of(store).NewStream(), w) // keeps the history of the span for the next watch
 	}
 }
 
@@ -215,9 +216,9 @@ func TestAnIdleWatchResumesInOnePoll(t *testing.T) {
 	}
 	must(store.Do(ctx, put("watched/a", "")))
 	for _, span := range []mvcc.Span{mvcc.Key("watched/a"), mvcc.Prefix("watched/")} {
-		stream := store.NewStream()
-		must(stream.Watch(mvcc.Watch{Span: span, From: 2}))
-		if got := must(stream.Poll(ctx)).Events; len(got) != 1 {
+		stream := friend.Of(store).NewStream()
+		addWatch(stream, mvcc.Watch{Span: span, From: 2})
+		if got := poll(t, stream).Events; len(got) != 1 {
 			t.Errorf("the first poll of %q has %d events, want the one after 5000 other revisions", span.Key, len(got))
 		}
 	}

@@ -74,7 +74,7 @@ const (
 // Answer is the leader's side of KeepAlive and TimeToLive. The length of each request is one more than a
 // multiple of 8. The answer has a number for each lease: the remaining time, or -1 if it is too late to
 // renew it.
-func (s *Store) Answer(term uint64, request []byte) (answer []byte) {
+func (s plumbing) Answer(term uint64, request []byte) (answer []byte) {
 	d := stored.Decoder{Rest: request}
 	question := d.Byte()
 	for _, id := range decodeLeases(&d) {

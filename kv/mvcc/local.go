@@ -24,12 +24,12 @@ type Local struct {
 // it. The caller must close the store.
 func OpenLocal(ctx context.Context, dir string, cfg Config) (*Local, error) {
 	log := &localLog{}
-	log.store = New(cfg, log)
+	log.store = newStore(cfg, log)
 	engine := state.Config{InMemory: dir == "", Logger: cfg.Logger}
 	if engine.InMemory {
 		engine.CacheBytes = 4 << 20
 	}
-	log.machine = state.New(engine, log.store.Section())
+	log.machine = state.New(engine, plumbing{log.store}.Section())
 	pos, err := log.machine.Open(ctx, dir)
 	if err != nil {
 		return nil, err
@@ -37,7 +37,7 @@ func OpenLocal(ctx context.Context, dir string, cfg Config) (*Local, error) {
 	log.index = pos.Index
 	l := &Local{Store: log.store, log: log}
 	ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
-	l.leading.Go(func() { l.Lead(ctx, localTerm) })
+	l.leading.Go(func() { plumbing{l.Store}.Lead(ctx, localTerm) })
 	return l, nil
 }
 
@@ -53,7 +53,7 @@ func (l *Local) Close() error {
 
 const localTerm = 1
 
-// localLog is a Replicator that applies each command at once.
+// localLog is a state.Replicator that applies each command at once.
 type localLog struct {
 	store   *Store
 	machine *state.Machine
@@ -82,7 +82,7 @@ func (l *localLog) AskLeader(ctx context.Context, request []byte) ([]byte, error
 	if l.err != nil {
 		return nil, l.err
 	}
-	return l.store.Answer(localTerm, request), ctx.Err()
+	return plumbing{l.store}.Answer(localTerm, request), ctx.Err()
 }
 
 func (*localLog) Clock() int64 { return time.Now().UnixNano() }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -83,7 +84,7 @@ func drain(t *testing.T, s *mvcc.Stream) (events []mvcc.Event, compacted int64) 
 	for {
 		select {
 		case <-s.Ready():
-			c := must(s.Poll(t.Context()))
+			c := poll(t, s)
 			events, compacted = append(events, c.Events...), max(compacted, c.Compacted)
 		default:
 			return events, compacted
@@ -117,8 +118,8 @@ func TestRandomRequestsAgreeWithAModel(t *testing.T) {
 		}
 		for step := range 1500 {
 			if live == nil {
-				live, liveFrom = store.NewStream(), m.revision()+1
-				must(live.Watch(mvcc.Watch{Span: mvcc.Prefix(""), Previous: true}))
+				live, liveFrom = friend.Of(store).NewStream(), m.revision()+1
+				addWatch(live, mvcc.Watch{Span: mvcc.Prefix(""), Previous: true})
 			}
 			past := m.compacted + r.Int64N(m.revision()-m.compacted+1)
 			switch n := r.IntN(100); {
@@ -152,8 +153,8 @@ func TestRandomRequestsAgreeWithAModel(t *testing.T) {
 					query.Key = slices.Concat(page[len(page)-1].Key, []byte{0})
 				}
 			case n < 94:
-				s := store.NewStream()
-				must(s.Watch(mvcc.Watch{Span: mvcc.Prefix(""), From: past, Previous: true}))
+				s := friend.Of(store).NewStream()
+				addWatch(s, mvcc.Watch{Span: mvcc.Prefix(""), From: past, Previous: true})
 				checkEvents(s, past)
 				s.Close()
 			default:

@@ -61,7 +61,7 @@ func (h *head) exceeds(quota, more int64) bool { return more > 0 && quota > 0 &&
 func (s *core) raiseNoSpace(ctx context.Context, h head) error {
 	if !h.hasAlarm(AlarmNoSpace) {
 		s.cfg.Logger.Error("v3: database space exceeded: delete keys, compact, and disarm the alarm", "bytes", h.size, "quota", s.cfg.QuotaBytes)
-		_, _ = (&Store{core: s}).SetAlarm(ctx, Alarm{s.replicator.ID(), AlarmNoSpace}, true) // or the next write raises it
+		_, _ = s.storeFor(caller{}).SetAlarm(ctx, Alarm{s.replicator.ID(), AlarmNoSpace}, true) // or the next write raises it
 	}
 	return ErrNoSpace
 }

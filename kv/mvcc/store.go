@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
@@ -35,28 +36,17 @@ type Config struct {
 	WatchBytes int
 	// Logger receives alarms, and the errors of background work. Default: none.
 	Logger *slog.Logger
-}
 
-// A Replicator connects a Store to its cluster. Package kv/member has one.
-type Replicator interface {
-	// Propose returns when this member has applied the command.
-	Propose(ctx context.Context, cmd []byte) error
-	// ReadBarrier returns when this member has applied all commands that were acknowledged before.
-	ReadBarrier(ctx context.Context) error
-	// AskLeader calls [Store.Answer] on the leader, with the guarantees of raftstore.Node.AskLeader.
-	AskLeader(ctx context.Context, request []byte) ([]byte, error)
-	// Clock returns the cluster's clock, see raftstore.Command.Stamp.
-	Clock() int64
-	// ID returns the ID of this member.
-	ID() uint64
+	factoryDoor
 }
 
 // A Store is the v3 key space on one member. It is safe for concurrent use.
 //
-//	write --command--> Replicator --> applier --commit--> head --> hub --> Stream.Poll
+//	write --command--> Replicator --> applier --commit--> head --> hub --> stream.Poll
 //	  ^---------------------result-------'                 |
 //	read ---barrier--> snapshot of the database, with its head
 type Store struct {
+	door
 	*core
 	caller caller
 }
@@ -64,7 +54,7 @@ type Store struct {
 // core is what all results of [Store.As] share.
 type core struct {
 	cfg           Config
-	replicator    Replicator
+	replicator    state.Replicator
 	db            state.Ref
 	leases        *leases.Table
 	hub           hub
@@ -85,30 +75,32 @@ type core struct {
 	lastCall int64                    // begins at random, so that members and restarts use other IDs
 }
 
-// New returns a Store for a member of a cluster. The caller must
-//
-//   - put [Store.Section] into the state.Machine that raft applies the log to,
-//   - run [Store.Lead] while the member leads,
-//   - and pass the requests of Replicator.AskLeader to [Store.Answer].
-func New(cfg Config, r Replicator) *Store {
+func newStore(cfg Config, r state.Replicator) *Store {
 	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, 2<<30)
 	cfg.MaxTxnOps = cmp.Or(cfg.MaxTxnOps, 128)
 	cfg.MinLeaseTTL = max(cfg.MinLeaseTTL, kv.MinLeaseTTL)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	start := time.Now()
-	return &Store{core: &core{
+	shared := &core{
 		cfg: cfg, replicator: r, head: emptyHead(), dirty: make(chan struct{}, 1),
 		leases: leases.New(func() time.Duration { return time.Since(start) }),
 		hub:    hub{maxBytes: cmp.Or(cfg.WatchBytes, 16<<20), groups: map[groupKey]*group{}},
 		calls:  map[int64]chan<- outcome{}, lastCall: rand.Int64(),
-	}}
+	}
+	return shared.storeFor(caller{})
+}
+
+func (s *core) storeFor(c caller) *Store {
+	store := &Store{core: s, caller: c}
+	store.door = friend.NewDoor(plumbing{store})
+	return store
 }
 
 // Section returns the part of the Store that applies commands.
-func (s *Store) Section() state.Section { return section{s.core} }
+func (s plumbing) Section() state.Section { return section{s.core} }
 
 // Lead expires leases and compacts the history, until ctx ends.
-func (s *Store) Lead(ctx context.Context, term uint64) {
+func (s plumbing) Lead(ctx context.Context, term uint64) {
 	var tasks sync.WaitGroup
 	for what, step := range map[string]func(context.Context) error{
 		"expire leases":             func(ctx context.Context) error { return s.expireLeases(ctx, term) },

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -25,6 +26,18 @@ func open(t testing.TB, dir string, cfg mvcc.Config) *mvcc.Local {
 	store := must(mvcc.OpenLocal(t.Context(), dir, cfg))
 	t.Cleanup(func() { store.Close() })
 	return store
+}
+
+func newStore(r state.Replicator) *mvcc.Store { return friend.Of(mvcc.Config{}).New(mvcc.Config{}, r) }
+
+func addWatch(s *mvcc.Stream, w mvcc.Watch) int64 {
+	id, _, err := s.Watch(0, w)
+	return must(id, err)
+}
+
+func poll(t *testing.T, s *mvcc.Stream) mvcc.Changes {
+	_, changes, err := s.Poll(t.Context())
+	return must(changes, err)
 }
 
 func put(key, value string) mvcc.Op {
@@ -141,8 +154,8 @@ func TestAFullStoreWorksAgainAfterACompaction(t *testing.T) {
 
 func TestAWatchBehindACompactionEndsAndHasNoProgress(t *testing.T) {
 	store, ctx := open(t, "", mvcc.Config{WatchBytes: 1}), t.Context()
-	slow := store.NewStream()
-	id := must(slow.Watch(mvcc.Watch{Span: mvcc.Key("a")})).ID
+	slow := friend.Of(store).NewStream()
+	id := addWatch(slow, mvcc.Watch{Span: mvcc.Key("a")})
 	must(store.Do(ctx, put("other", "")))
 	if revision, ok := slow.Progress(id); revision != 2 || !ok {
 		t.Errorf("an idle watch has the progress %d, %v, want 2", revision, ok)
@@ -176,13 +189,14 @@ func TestAUserMayUseOnlyTheUnionOfItsRanges(t *testing.T) {
 	must(store.Put(ctx, mvcc.Put{Key: []byte("z"), Lease: l.ID}))
 	must(app.Do(ctx, txn(put("b", ""), get(span("a", "e")))))
 	wantError(t, "a stranger", failure(store.As("").Do(ctx, get(mvcc.Key("a")))), mvcc.ErrUserEmpty)
+	_, _, refusedWatch := friend.Of(app).NewStream().Watch(0, mvcc.Watch{Span: mvcc.Prefix("")})
 	for what, err := range map[string]error{
 		"a longer range":    failure(app.Do(ctx, get(span("a", "f")))),
 		"an endless range":  failure(app.Do(ctx, get(span("a", "\x00")))),
 		"another key":       failure(app.Do(ctx, get(mvcc.Key("z")))),
 		"a readable key":    failure(app.Do(ctx, put("d", ""))),
 		"the other branch":  failure(app.Txn(ctx, mvcc.Txn{Else: []mvcc.Op{txn(put("z", ""))}})),
-		"a watch":           failure(app.NewStream().Watch(mvcc.Watch{Span: mvcc.Prefix("")})),
+		"a watch":           refusedWatch,
 		"a foreign lease":   failure(app.Revoke(ctx, l.ID)),
 		"its keys":          failure(app.TimeToLive(ctx, l.ID, true)),
 		"a compaction":      app.Compact(ctx, 2),
@@ -195,7 +209,7 @@ func TestAUserMayUseOnlyTheUnionOfItsRanges(t *testing.T) {
 
 // recorder is a Replicator that only collects the commands.
 type recorder struct {
-	mvcc.Replicator
+	state.Replicator
 	commands [][]byte
 }
 
@@ -207,7 +221,7 @@ func (r *recorder) Propose(_ context.Context, cmd []byte) error {
 // An error or a panic in Apply would stop all members at the same log entry.
 func FuzzNoCommandStopsAMember(f *testing.F) {
 	var r recorder
-	store, ctx := mvcc.New(mvcc.Config{}, &r), f.Context()
+	store, ctx := newStore(&r), f.Context()
 	_, _ = store.Grant(ctx, mvcc.Lease{ID: 1})
 	_, _ = store.Put(ctx, mvcc.Put{Key: []byte("a"), Lease: 1})
 	_, _ = store.Do(ctx, txn(put("b", "1"), txn(get(mvcc.Prefix("")))))
@@ -219,7 +233,7 @@ func FuzzNoCommandStopsAMember(f *testing.F) {
 		f.Add(cmd, uint(i))
 	}
 	f.Fuzz(func(t *testing.T, cmd []byte, at uint) {
-		machine := state.New(state.Config{InMemory: true, CacheBytes: 1 << 20}, mvcc.New(mvcc.Config{}, nil).Section())
+		machine := state.New(state.Config{InMemory: true, CacheBytes: 1 << 20}, friend.Of(newStore(nil)).Section())
 		defer machine.Close()
 		must(machine.Open(t.Context(), ""))
 		var batch []raftstore.Command

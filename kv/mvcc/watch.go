@@ -22,8 +22,6 @@ type Watch struct {
 	// Previous sets Event.Previous.
 	Previous          bool
 	NoPuts, NoDeletes bool
-	// ID names the watch in its Stream. Default: the next free number, from 0 on.
-	ID int64
 }
 
 // Event is one change of a key.
@@ -46,7 +44,6 @@ func (e *Event) size() int {
 
 // Changes is what a watch delivers.
 type Changes struct {
-	ID       int64 // of the watch
 	Revision int64 // of the store
 	// Events has all matching events of one or more revisions, in order.
 	Events []Event
@@ -55,22 +52,23 @@ type Changes struct {
 }
 
 // Watch yields the changes of a span until ctx ends. The watch begins with the loop. The last element has an
-// error: ErrCompacted, ErrClosed, the error of ctx, or one of [Stream.Watch].
+// error: ErrCompacted, ErrClosed, ErrEmptyWatch, the error of ctx, or missing permissions.
 func (s *Store) Watch(ctx context.Context, w Watch) iter.Seq2[Changes, error] {
 	return func(yield func(Changes, error) bool) {
 		if err := s.awaitCaughtUp(ctx); err != nil {
 			yield(Changes{}, err)
 			return
 		}
-		stream := s.NewStream()
+		stream := plumbing{s}.NewStream()
 		defer stream.Close()
-		c, err := stream.Watch(w)
+		_, revision, err := stream.Watch(0, w)
+		c := Changes{Revision: revision}
 		for err == nil {
 			select {
 			case <-ctx.Done():
 				c, err = Changes{}, ctx.Err()
 			case <-stream.Ready():
-				if c, err = stream.Poll(ctx); c.Compacted != 0 {
+				if _, c, err = stream.Poll(ctx); c.Compacted != 0 {
 					err = ErrCompacted
 				} else if len(c.Events) > 0 && !yield(c, nil) {
 					return
@@ -81,13 +79,13 @@ func (s *Store) Watch(ctx context.Context, w Watch) iter.Seq2[Changes, error] {
 	}
 }
 
-// A Stream serves many watches with one goroutine. It is not safe for concurrent use.
+// A stream serves many watches with one goroutine. It is not safe for concurrent use.
 //
 //	for {
 //		<-stream.Ready()
-//		changes, err := stream.Poll(ctx)
+//		id, changes, err := stream.Poll(ctx)
 //	}
-type Stream struct {
+type stream struct {
 	store   *Store
 	watches map[int64]*watch
 	nextID  int64
@@ -97,7 +95,8 @@ type Stream struct {
 
 type watch struct {
 	Watch
-	stream *Stream
+	id     int64
+	stream *stream
 	group  *group
 	// fromLog makes the next poll ignore the recent events: they may be compacted, or are many.
 	fromLog bool
@@ -108,16 +107,16 @@ type watch struct {
 	next int64 // the first revision that is not polled; an idle watch has no event up to hub.revision
 }
 
-// NewStream returns a Stream without watches. The caller must close it.
-func (s *Store) NewStream() *Stream {
-	return &Stream{store: s, watches: map[int64]*watch{}, ready: make(chan struct{}, 1)}
+// NewStream returns a stream without watches. The caller must close it.
+func (s plumbing) NewStream() *stream {
+	return &stream{store: s.Store, watches: map[int64]*watch{}, ready: make(chan struct{}, 1)}
 }
 
-// Watch adds a watch, and returns its ID and the current revision. A start before the compacted revision
-// is no error here: Poll reports it.
+// Watch adds a watch, and returns its ID and the current revision. The ID 0 asks for the next free number,
+// from 0 on. A start before the compacted revision is no error here: Poll reports it.
 //
 // Errors: ErrCompacted for a negative start, ErrEmptyWatch, ErrDuplicateWatch, and missing permissions.
-func (s *Stream) Watch(spec Watch) (Changes, error) {
+func (s *stream) Watch(id int64, spec Watch) (_, revision int64, _ error) {
 	spec.Span = Span{Key: bytes.Clone(spec.Key), End: bytes.Clone(spec.End)}
 	if len(spec.Key) == 0 {
 		spec.Key = []byte{0}
@@ -125,42 +124,42 @@ func (s *Stream) Watch(spec Watch) (Changes, error) {
 	head := s.store.currentHead()
 	switch err := head.checkSpan(s.store.caller, spec.Span, Read); {
 	case spec.From < 0:
-		return Changes{}, ErrCompacted
+		return 0, 0, ErrCompacted
 	case err != nil:
-		return Changes{}, err
+		return 0, 0, err
 	case spec.empty():
-		return Changes{}, ErrEmptyWatch
-	case spec.ID != 0 && s.watches[spec.ID] != nil:
-		return Changes{}, ErrDuplicateWatch
-	case spec.ID == 0:
+		return 0, 0, ErrEmptyWatch
+	case id != 0 && s.watches[id] != nil:
+		return 0, 0, ErrDuplicateWatch
+	case id == 0:
 		for s.watches[s.nextID] != nil {
 			s.nextID++
 		}
-		spec.ID = s.nextID
+		id = s.nextID
 		s.nextID++
 	}
 	h := &s.store.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		return Changes{}, ErrClosed
+		return 0, 0, ErrClosed
 	}
-	w := &watch{Watch: spec, stream: s, idle: true, next: cmp.Or(spec.From, h.revision+1)}
-	s.watches[w.ID], w.fromLog = w, w.next <= head.compacted || h.revision-w.next > maxRecentLag
+	w := &watch{Watch: spec, id: id, stream: s, idle: true, next: cmp.Or(spec.From, h.revision+1)}
+	s.watches[w.id], w.fromLog = w, w.next <= head.compacted || h.revision-w.next > maxRecentLag
 	if h.add(w); w.next <= h.revision {
 		w.wake(w.next)
 	}
-	return Changes{ID: w.ID, Revision: h.revision}, nil
+	return id, h.revision, nil
 }
 
 // maxRecentLag is the number of revisions up to which a new watch looks at each recent event.
 const maxRecentLag = 100
 
 // As gives later watches the permissions of a user, see [Store.As]. The running ones go on.
-func (s *Stream) As(user string) { s.store = s.store.As(user) }
+func (s *stream) As(user string) { s.store = s.store.As(user) }
 
 // Cancel removes a watch, and reports whether it existed.
-func (s *Stream) Cancel(id int64) bool {
+func (s *stream) Cancel(id int64) bool {
 	w := s.watches[id]
 	if w == nil {
 		return false
@@ -176,18 +175,18 @@ func (s *Stream) Cancel(id int64) bool {
 }
 
 // Close removes all watches.
-func (s *Stream) Close() {
+func (s *stream) Close() {
 	for id := range s.watches {
 		s.Cancel(id)
 	}
 }
 
 // Ready returns a channel that delivers a value when the caller should call Poll.
-func (s *Stream) Ready() <-chan struct{} { return s.ready }
+func (s *stream) Ready() <-chan struct{} { return s.ready }
 
 // Progress returns a revision up to which Poll has returned all events of the given watches. ok is false
 // if one of them has events to poll, or begins in the future.
-func (s *Stream) Progress(ids ...int64) (revision int64, ok bool) {
+func (s *stream) Progress(ids ...int64) (revision int64, ok bool) {
 	h := &s.store.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -213,17 +212,17 @@ const (
 	pollBytes     = 1 << 20
 )
 
-// Poll returns the next changes of one watch. It does not wait, and the result may have no events. After an
-// error, close the stream.
-func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
+// Poll returns the next changes of one watch, and its ID. It does not wait, and the result may have no events.
+// After an error, close the stream.
+func (s *stream) Poll(ctx context.Context) (id int64, c Changes, err error) {
 	h := &s.store.hub
 	h.mu.Lock()
 	if h.closed || len(s.queue) == 0 {
 		defer h.mu.Unlock()
 		if h.closed {
-			return c, ErrClosed
+			return 0, c, ErrClosed
 		}
-		return c, nil
+		return 0, c, nil
 	}
 	w := s.queue[0]
 	s.queue[0] = nil
@@ -231,7 +230,7 @@ func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
 		wait.Notify(s.ready)
 	}
 	// The watch is idle from now on, so that it misses no event that is published during the poll.
-	p := poll{watch: w, from: w.next, Changes: Changes{ID: w.ID, Revision: h.revision}}
+	p := poll{watch: w, from: w.next, Changes: Changes{Revision: h.revision}}
 	recent, inMemory := h.since(w.next), w.next >= h.first && !w.fromLog
 	w.idle, w.next, w.fromLog = true, max(w.next, h.revision+1), false
 	h.mu.Unlock()
@@ -239,11 +238,11 @@ func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
 	if inMemory {
 		p.readRecent(recent)
 	} else if err := s.store.inView(ctx, p.readLog); err != nil {
-		return c, err
+		return 0, c, err
 	}
 	switch {
 	case p.Compacted != 0:
-		s.Cancel(w.ID)
+		s.Cancel(w.id)
 	case p.stoppedAt != 0:
 		w.fromLog = w.past.has(p.stoppedAt)
 		h.mu.Lock()
@@ -252,7 +251,7 @@ func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
 	default:
 		w.past = history{}
 	}
-	return p.Changes, nil
+	return w.id, p.Changes, nil
 }
 
 // A poll collects the events of a watch, from one revision up to Changes.Revision.

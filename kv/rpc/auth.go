@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -41,7 +42,7 @@ func (s authService) latest(ctx context.Context, own func(name string, u mvcc.Us
 	if err := s.store.Sync(ctx); err != nil {
 		return nil, err
 	}
-	access, store := s.store.Access(), storeOf(ctx)
+	access, store := s.store.Access(), friend.Of(storeOf(ctx))
 	if u, exists := access.Users[store.User()]; exists && own != nil && own(store.User(), u) {
 		return access, nil
 	}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
@@ -105,7 +106,7 @@ func (s *Server) sign(ctx context.Context, access *mvcc.Access, name string, iss
 	if !exists {
 		return "", rpctypes.ErrGRPCInvalidAuthToken
 	}
-	secret, err := s.store.Secret(ctx)
+	secret, err := friend.Of(s.store).Secret(ctx)
 	claims := base64.RawURLEncoding.EncodeToString([]byte(name)) + "." + strconv.FormatInt(issued, 10)
 	mac := hmac.New(sha256.New, secret)
 	fmt.Fprint(mac, claims, " ", credential)
@@ -185,7 +186,7 @@ func (s *Server) requireRoot(ctx context.Context) error {
 	if err := s.store.Sync(ctx); err != nil {
 		return err
 	}
-	return storeOf(ctx).CheckRoot()
+	return friend.Of(storeOf(ctx)).CheckRoot()
 }
 
 // CheckAdmin keeps the v2 API from being a way around the users of v3: a stranger could add a member, and so
@@ -201,7 +202,7 @@ func (s *Server) CheckAdmin(ctx context.Context, cred auth.Credentials) error {
 			return err
 		}
 	}
-	if s.store.As(name).CheckRoot() != nil {
+	if friend.Of(s.store.As(name)).CheckRoot() != nil {
 		return auth.ErrDenied
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/snapfile"
 )
@@ -122,7 +123,7 @@ func (s maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 func (s maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
 	st := s.cfg.Member.Status()
 	target, found := s.member(r.TargetID)
-	err := storeOf(ctx).CheckRoot()
+	err := friend.Of(storeOf(ctx)).CheckRoot()
 	switch {
 	case err != nil:
 	case st.Leader != st.ID:
@@ -137,7 +138,7 @@ func (s maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 
 // Downgrade always fails: the level of the cluster never falls.
 func (s maintenanceService) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	switch err := storeOf(ctx).CheckRoot(); {
+	switch err := friend.Of(storeOf(ctx)).CheckRoot(); {
 	case err != nil:
 		return nil, err
 	case r.Action == pb.DowngradeRequest_CANCEL:

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -27,11 +28,22 @@ type watchStream struct {
 	*Server
 	ctx     context.Context
 	client  pb.Watch_WatchServer
-	events  *mvcc.Stream
+	events  eventStream
 	watches map[int64]*watchState
 	isKnown bool // a watch has begun with a user
 	// progressWanted is set from a request for progress until all watches have caught up.
 	progressWanted bool
+}
+
+// eventStream is the stream of package mvcc, which serves many watches with one goroutine.
+type eventStream interface {
+	As(user string)
+	Watch(wantedID int64, spec mvcc.Watch) (id, revision int64, err error)
+	Cancel(id int64) bool
+	Ready() <-chan struct{}
+	Poll(ctx context.Context) (id int64, c mvcc.Changes, err error)
+	Progress(ids ...int64) (revision int64, ok bool)
+	Close()
 }
 
 type watchState struct {
@@ -43,7 +55,7 @@ type watchState struct {
 const noWatch = -1
 
 func (s watchService) Watch(client pb.Watch_WatchServer) (err error) {
-	w := &watchStream{Server: s.Server, ctx: client.Context(), client: client, events: s.stranger.NewStream(), watches: map[int64]*watchState{}}
+	w := &watchStream{Server: s.Server, ctx: client.Context(), client: client, events: friend.Of(s.stranger).NewStream(), watches: map[int64]*watchState{}}
 	defer w.events.Close()
 	requests, ended := receive(w.ctx, client.Recv, 0)
 	for tick := time.Tick(s.cfg.ProgressInterval); err == nil; {
@@ -85,11 +97,11 @@ func (w *watchStream) handle(r *pb.WatchRequest) error {
 }
 
 func (w *watchStream) create(r *pb.WatchCreateRequest) error {
-	var created mvcc.Changes
+	var id, revision int64
 	err := w.logIn()
 	if err == nil {
-		created, err = w.events.Watch(mvcc.Watch{
-			Span: mvcc.Span{Key: r.Key, End: r.RangeEnd}, From: r.StartRevision, Previous: r.PrevKv, ID: r.WatchId,
+		id, revision, err = w.events.Watch(r.WatchId, mvcc.Watch{
+			Span: mvcc.Span{Key: r.Key, End: r.RangeEnd}, From: r.StartRevision, Previous: r.PrevKv,
 			NoPuts:    slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT),
 			NoDeletes: slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE),
 		})
@@ -97,8 +109,8 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	refusal := &pb.WatchResponse{Header: w.now(), WatchId: noWatch, Created: true, Canceled: true}
 	switch {
 	case err == nil:
-		w.watches[created.ID] = &watchState{notify: r.ProgressNotify, fragment: r.Fragment}
-		return w.client.Send(&pb.WatchResponse{Header: w.header(created.Revision), WatchId: created.ID, Created: true})
+		w.watches[id] = &watchState{notify: r.ProgressNotify, fragment: r.Fragment}
+		return w.client.Send(&pb.WatchResponse{Header: w.header(revision), WatchId: id, Created: true})
 	case errors.Is(err, mvcc.ErrClosed):
 		return err
 	case errors.Is(err, mvcc.ErrCompacted):
@@ -118,23 +130,24 @@ func (w *watchStream) logIn() error {
 	if err != nil {
 		return err
 	}
-	w.isKnown = w.isKnown || user.User() != ""
-	w.events.As(user.User())
+	name := friend.Of(user).User()
+	w.isKnown = w.isKnown || name != ""
+	w.events.As(name)
 	return nil
 }
 
 func (w *watchStream) sendEvents() error {
-	c, err := w.events.Poll(w.ctx)
+	id, c, err := w.events.Poll(w.ctx)
 	switch {
 	case c.Compacted != 0:
-		delete(w.watches, c.ID)
-		return w.client.Send(&pb.WatchResponse{Header: w.header(0), WatchId: c.ID, Canceled: true, CompactRevision: c.Compacted})
+		delete(w.watches, id)
+		return w.client.Send(&pb.WatchResponse{Header: w.header(0), WatchId: id, Canceled: true, CompactRevision: c.Compacted})
 	case err != nil || len(c.Events) == 0:
 		return err
 	}
-	state := w.watches[c.ID]
+	state := w.watches[id]
 	state.busy = true
-	resp, size := &pb.WatchResponse{Header: w.header(c.Revision), WatchId: c.ID}, 0
+	resp, size := &pb.WatchResponse{Header: w.header(c.Revision), WatchId: id}, 0
 	for _, e := range c.Events {
 		event := &mvccpb.Event{Kv: fromKeyValue(e.KeyValue), PrevKv: fromKeyValue(e.Previous)}
 		if e.Deleted {
@@ -146,7 +159,7 @@ func (w *watchStream) sendEvents() error {
 				if err := w.client.Send(resp); err != nil {
 					return err
 				}
-				resp, size = &pb.WatchResponse{Header: w.header(c.Revision), WatchId: c.ID}, proto.Size(event)
+				resp, size = &pb.WatchResponse{Header: w.header(c.Revision), WatchId: id}, proto.Size(event)
 			}
 		}
 		resp.Events = append(resp.Events, event)

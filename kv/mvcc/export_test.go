@@ -1,0 +1,3 @@
+package mvcc
+
+type Stream = stream
