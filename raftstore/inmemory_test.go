@@ -15,6 +15,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -78,7 +79,7 @@ func TestAStateOfThreeFunctionsIsReplicatedSavedAndSent(t *testing.T) {
 		waitFor(t, func() bool { return c.nodes["a"].Status().First > last+1 && c.nodes["b"].Status().First > last+1 })
 		c.start("c", newList())
 		c.barrier("c")
-		if n := c.nodes["c"].Stats().SnapshotsReceived; n == 0 {
+		if n := friend.Of(c.nodes["c"]).Stats().SnapshotsReceived; n == 0 {
 			t.Error("the member that was away has caught up without a snapshot")
 		}
 		for _, m := range c.initial {

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -32,6 +33,8 @@ import (
 //	  - The apply goroutine runs the state machine and completes the callers.
 //	  - Up to maxForwards goroutines send a follower's commands to the leader.
 type Node struct {
+	door
+
 	cfg         Config
 	log         *slog.Logger
 	id          uint64
@@ -113,9 +116,16 @@ type Node struct {
 	failed   chan struct{} // closed when the node fails, before ctx ends
 }
 
+// plumbing has the methods of a Node that only our own packages call.
+type plumbing struct{ *Node }
+
+type door = friend.Door[plumbing]
+
 // newNode returns a Node for prepare.
 func newNode(cfg Config) *Node {
-	return &Node{cfg: cfg, done: make(chan struct{}), failed: make(chan struct{}), shrinks: make(chan chan struct{})}
+	n := &Node{cfg: cfg, done: make(chan struct{}), failed: make(chan struct{}), shrinks: make(chan chan struct{})}
+	n.door = friend.NewDoor(plumbing{n})
+	return n
 }
 
 func (n *Node) membership() membership { return *n.members.Load() }
@@ -227,7 +237,7 @@ func (n *Node) Cluster() Cluster {
 
 // SetTickInterval replaces Config.TickInterval from the next tick on, and with it the election timeout. It ignores
 // a value below 1 ms. Members with different intervals may have needless elections, but no guarantee depends on ticks.
-func (n *Node) SetTickInterval(d time.Duration) {
+func (n plumbing) SetTickInterval(d time.Duration) {
 	if d >= time.Millisecond {
 		n.newTickInterval.Store(int64(d))
 	}

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -185,7 +186,7 @@ func TestHeartbeatBeyondTheLogIsDropped(t *testing.T) {
 	if got := n.Status(); got.Term != before.Term || got.Leader != before.ID {
 		t.Errorf("member %x leads in term %d, want %x in term %d", got.Leader, got.Term, before.ID, before.Term)
 	}
-	if got := n.Stats().Implausible; got != 1 {
+	if got := friend.Of(n).Stats().Implausible; got != 1 {
 		t.Errorf("%d heartbeats counted as implausible, want 1", got)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"time"
+
+	"github.com/strakeproject/strake/internal/friend"
 )
 
 // electionsPerTiming is the ratio of the cluster's timing to its election timeout. A small ratio does not help: a stall
@@ -44,6 +46,6 @@ func (n *Node) applyTiming() {
 	defer n.retiming.Unlock()
 	n.client.SetTimeouts(n.scale(requestTimeout), n.scale(5*time.Second))
 	if m := n.Member(); m != nil {
-		m.SetElectionTimeout(n.electionTimeout())
+		friend.Of(m).SetElectionTimeout(n.electionTimeout())
 	}
 }

@@ -18,9 +18,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/httpapi/internal/fastpath"
+	"github.com/strakeproject/strake/kv/internal/nov3"
+	"github.com/strakeproject/strake/kv/internal/stats"
 )
 
 // Config configures an API. Store is required.
@@ -123,31 +126,38 @@ func (c Config) withDefaults() Config {
 
 // API is the v2 HTTP API as an http.Handler. It is safe for concurrent use.
 type API struct {
+	door
 	cfg       Config
-	changer   Changer   // cfg.Cluster, if clients can change the members; else nil
-	activity  activity  // cfg.Cluster, if it has statistics; else nil
-	leaser    kv.Leaser // cfg.Store, if it has leases; else nil
-	clusterID []string  // value of the header X-Etcd-Cluster-Id; must not be modified
+	changer   Changer      // cfg.Cluster, if clients can change the members; else nil
+	activity  stats.Source // cfg.Cluster, if it has statistics; else nil
+	leaser    kv.Leaser    // cfg.Store, if it has leases; else nil
+	clusterID []string     // value of the header X-Etcd-Cluster-Id; must not be modified
 	counts    counts
 	hasUsers  atomic.Bool // cfg.Auth is ready
 	buffers   sync.Pool   // elements are *[]byte
 	server    *fastpath.Server
 }
 
+// plumbing has the methods of an API that only our own packages call.
+type plumbing struct{ *API }
+
+type door = friend.Door[plumbing]
+
 // New returns an API.
 func New(cfg Config) *API {
 	cfg = cfg.withDefaults()
 	changer, _ := cfg.Cluster.(Changer)
-	stats, _ := cfg.Cluster.(activity)
+	activity, _ := friend.Find[stats.Source](cfg.Cluster)
 	leaser, _ := cfg.Store.(kv.Leaser)
 	a := &API{
 		leaser:    leaser,
 		cfg:       cfg,
 		changer:   changer,
-		activity:  stats,
+		activity:  activity,
 		clusterID: []string{strconv.FormatUint(cfg.Cluster.ClusterID(), 16)},
 		buffers:   sync.Pool{New: func() any { return new([]byte) }},
 	}
+	a.door = friend.NewDoor(plumbing{a})
 	a.server = a.newServer(len(cfg.CORS) > 0 || cfg.NoV2) // the fast path serves only v2, and without CORS headers
 	return a
 }
@@ -287,7 +297,7 @@ func (a *API) route(w http.ResponseWriter, r *http.Request, shutdown context.Con
 		a.cfg.Profiler.ServeHTTP(w, r)
 	case a.cfg.V3 != nil && (isV3Path(p) || under(p, "/livez") || under(p, "/readyz")):
 		a.serveV3(w, r, shutdown)
-	case isGRPC(r) || isV3Path(p):
+	case nov3.IsGRPC(r) || isV3Path(p):
 		refuseV3(w, r)
 	default:
 		http.NotFound(w, r)
@@ -353,40 +363,13 @@ func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	_, _ = w.Write(body) // fails if the client has disconnected
 }
 
-// noV3 is the error for clients of the v3 API. Without an error they would retry until a
-// timeout.
-const noV3 = "this server speaks the etcd v2 API only; use a v2 client, such as etcdctl with ETCDCTL_API=2"
-
-// unimplemented is gRPC's status code for an unknown method.
-const unimplemented = "12"
-
-func isGRPC(r *http.Request) bool {
-	return strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
-}
-
-// RefuseGRPC is middleware that answers gRPC (v3 API) requests with an error and passes on all
-// others. It is for proxies; an [API] refuses gRPC itself.
-func RefuseGRPC(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isGRPC(r) {
-			refuseV3(w, r)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
 // refuseV3 responds that the server does not implement the method, in gRPC or in JSON.
 func refuseV3(w http.ResponseWriter, r *http.Request) {
-	if isGRPC(r) {
-		h := w.Header()
-		h.Set("Content-Type", "application/grpc")
-		h.Set("Grpc-Status", unimplemented)
-		h.Set("Grpc-Message", noV3)
-		w.WriteHeader(http.StatusOK)
+	if nov3.IsGRPC(r) {
+		nov3.WriteGRPC(w)
 		return
 	}
-	b := append([]byte(`{"error":`), appendString(nil, noV3)...)
-	b = append(appendString(append(b, `,"message":`...), noV3), `,"code":`+unimplemented+`}`...)
+	b := append([]byte(`{"error":`), appendString(nil, nov3.Message)...)
+	b = append(appendString(append(b, `,"message":`...), nov3.Message), `,"code":`+nov3.Code+`}`...)
 	writeJSON(w, http.StatusNotImplemented, b)
 }

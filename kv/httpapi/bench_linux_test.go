@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
 )
@@ -145,7 +146,7 @@ func BenchmarkWaitingWatches(b *testing.B) {
 			for _, c := range conns {
 				_, _ = io.WriteString(c, watchA)
 			}
-			for api.Counts().Watches < n {
+			for friend.Of(api).Counts().Watches < n {
 				time.Sleep(time.Millisecond)
 			}
 			watching := memoryInUse()

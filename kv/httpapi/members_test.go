@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
@@ -324,6 +325,7 @@ func checkFollowers(t *testing.T, c *servers, leader *memberServer) {
 // trio is a cluster of three members. The second one has not started. A sick trio has no
 // leader.
 type trio struct {
+	friend.Door[stats.Source]
 	sick bool
 
 	mu      sync.Mutex
@@ -332,11 +334,13 @@ type trio struct {
 }
 
 func newTrio(sick bool) *trio {
-	return &trio{sick: sick, members: []kv.Member{
+	c := &trio{sick: sick, members: []kv.Member{
 		{ID: 0xce2a822cea30bfca, Name: "c", PeerURLs: []string{"http://c:2380"}, ClientURLs: []string{"http://c:4001", "http://c:2379"}},
 		{ID: 0x2e, Name: "", PeerURLs: []string{"http://b:2380"}},
 		{ID: 0x1a, Name: "a", PeerURLs: []string{"http://a:7001", "http://a:2380"}, ClientURLs: []string{"http://a:2379"}},
 	}}
+	c.Door = friend.NewDoor[stats.Source](c)
+	return c
 }
 
 func (*trio) ClusterID() uint64          { return 0xcdf818194e3a8c }

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -114,7 +115,7 @@ func TestAWatchEndsWhenItsPipeIsClosed(t *testing.T) {
 				_, _ = io.WriteString(p.conn, then)
 				synctest.Wait()
 			}
-			if got := api.Counts().Watches; got != 1 {
+			if got := friend.Of(api).Counts().Watches; got != 1 {
 				t.Fatalf("%d watches, want 1", got)
 			}
 			p.conn.Close()
@@ -122,7 +123,7 @@ func TestAWatchEndsWhenItsPipeIsClosed(t *testing.T) {
 				mustSet(t, store, "/a") // after early data the server notices the disconnect only when it writes
 			}
 			synctest.Wait()
-			if got := api.Counts().Watches; got != 0 {
+			if got := friend.Of(api).Counts().Watches; got != 0 {
 				t.Errorf("with %q sent before: %d watches after the client disconnected, want none", then, got)
 			}
 		}

@@ -9,9 +9,6 @@ import (
 	"github.com/strakeproject/strake/kv/internal/stats"
 )
 
-// activity is a Cluster with statistics for /v2/stats/self and /v2/stats/leader.
-type activity interface{ Activity() stats.Member }
-
 // serveStats serves the paths below /v2/stats.
 func (a *API) serveStats(w http.ResponseWriter, r *http.Request, what string) {
 	if r.Method != http.MethodGet {
@@ -194,46 +191,6 @@ var keyStatuses = [...]int{
 	http.StatusPreconditionFailed, http.StatusInternalServerError,
 }
 
-// Counts holds the counters of key requests since the API was created. It is not an atomic
-// snapshot, so related counters may disagree slightly.
-type Counts struct {
-	Methods    []MethodCounts
-	Operations []OperationCounts
-	// WatchRequests counts all watches ever started. Watches counts the open watches.
-	WatchRequests uint64
-	Watches       int64
-}
-
-// MethodCounts has the counters of one HTTP method.
-type MethodCounts struct {
-	Method string
-	// Received is the number of valid and permitted requests.
-	Received uint64
-	// Failed is the number of failed requests by status.
-	Failed map[int]uint64
-	// Duration is the time that successful requests took, without watches.
-	Duration Histogram
-}
-
-// OperationCounts has the counters of one operation of the store.
-type OperationCounts struct {
-	// Action is "get", "getRecursive", or the action of the event that a write returns.
-	Action            string
-	Succeeded, Failed uint64
-}
-
-// Histogram counts durations. Bucket i counts the durations between BucketLimit(i-1) and
-// BucketLimit(i). Count and Sum also include durations above the last bucket.
-type Histogram struct {
-	Buckets [13]uint64
-	Count   uint64
-	Sum     time.Duration
-}
-
-// BucketLimit returns the upper limit of bucket i: 0.5 ms for bucket 0, and twice the
-// previous limit for each other bucket.
-func BucketLimit(i int) time.Duration { return 500 * time.Microsecond << i }
-
 // counts has the counters that Counts reads.
 type counts struct {
 	ok, failed    [numOperations]atomic.Uint64
@@ -245,7 +202,7 @@ type counts struct {
 type methodCounts struct {
 	received atomic.Uint64
 	failed   [len(keyStatuses)]atomic.Uint64
-	buckets  [len(Histogram{}.Buckets)]atomic.Uint64
+	buckets  [len(stats.Histogram{}.Buckets)]atomic.Uint64
 	count    atomic.Uint64
 	sum      atomic.Int64
 }
@@ -280,7 +237,7 @@ func (m *methodCounts) observe(d time.Duration) {
 	m.count.Add(1)
 	m.sum.Add(int64(d))
 	for i := range m.buckets {
-		if d <= BucketLimit(i) {
+		if d <= stats.BucketLimit(i) {
 			m.buckets[i].Add(1)
 			return
 		}
@@ -288,14 +245,16 @@ func (m *methodCounts) observe(d time.Duration) {
 }
 
 // Counts returns the counters of the API.
-func (a *API) Counts() Counts {
-	c := Counts{WatchRequests: a.counts.watchRequests.Load(), Watches: a.counts.watches.Load()}
+func (a plumbing) Counts() stats.Counts {
+	c := stats.Counts{WatchRequests: a.counts.watchRequests.Load(), Watches: a.counts.watches.Load()}
 	for op, name := range operationNames {
-		c.Operations = append(c.Operations, OperationCounts{name, a.counts.ok[op].Load(), a.counts.failed[op].Load()})
+		c.Operations = append(c.Operations, stats.OperationCounts{
+			Action: name, Succeeded: a.counts.ok[op].Load(), Failed: a.counts.failed[op].Load(),
+		})
 	}
 	for i, name := range keyMethods {
 		m := &a.counts.methods[i]
-		mc := MethodCounts{Method: name, Received: m.received.Load(), Failed: map[int]uint64{}}
+		mc := stats.MethodCounts{Method: name, Received: m.received.Load(), Failed: map[int]uint64{}}
 		for j, status := range keyStatuses {
 			if n := m.failed[j].Load(); n > 0 {
 				mc.Failed[status] = n

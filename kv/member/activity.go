@@ -17,7 +17,7 @@ import (
 )
 
 // Activity returns statistics of the member and its connections.
-func (m *Member) Activity() stats.Member {
+func (m plumbing) Activity() stats.Member {
 	s := m.meter.activity(time.Now())
 	st := m.node.Status()
 	s.ID, s.Leading = st.ID, st.Leader != 0 && st.Leader == st.ID

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -14,7 +15,7 @@ func (m *Member) Log() (first, last uint64) {
 }
 
 // Snapshots returns how many snapshots this member has installed.
-func (m *Member) Snapshots() uint64 { return m.node.Stats().SnapshotsReceived }
+func (m *Member) Snapshots() uint64 { return friend.Of(m.node).Stats().SnapshotsReceived }
 
 // RecentlyActive reports whether this member leads and has recently heard from another
 // one.

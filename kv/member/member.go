@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/internal/tree"
@@ -39,6 +40,7 @@ import (
 // context of a write or quorum read has no deadline, the timeout is 5 s plus two
 // election timeouts.
 type Member struct {
+	door
 	*writer
 	cfg       Config
 	transport *httppeer.Transport
@@ -84,6 +86,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 		ready:    make(chan struct{}),
 		done:     make(chan struct{}),
 	}
+	m.door = friend.NewDoor(plumbing{m})
 	if err := m.cfg.fill(); err != nil {
 		return nil, errors.Join(err, closeAll(cfg.PeerListeners))
 	}
@@ -304,18 +307,9 @@ func (m *Member) propose(ctx context.Context, cmd []byte) ([]byte, error) {
 // deadline. It is the same as in etcd 3.4: two elections plus 5 s.
 func (m *Member) RequestTimeout() time.Duration { return 5*time.Second + 2*m.ElectionTimeout() }
 
-// ElectionTimeout returns Config.ElectionTimeout, or the last value of SetElectionTimeout.
+// ElectionTimeout returns Config.ElectionTimeout. In package kv/cluster it follows the timing of the cluster.
 func (m *Member) ElectionTimeout() time.Duration {
 	return cmp.Or(time.Duration(m.newElectionTimeout.Load()), m.cfg.ElectionTimeout)
-}
-
-// SetElectionTimeout replaces Config.ElectionTimeout while the member runs. The time between two heartbeats
-// changes in proportion. The timeout is at most 50 s. Change it on all members.
-func (m *Member) SetElectionTimeout(d time.Duration) {
-	ticks := m.cfg.ElectionTimeout / m.cfg.HeartbeatInterval
-	d = min(max(d, ticks*time.Millisecond), maxElection)
-	m.newElectionTimeout.Store(int64(d))
-	m.node.SetTickInterval(d / ticks)
 }
 
 // withTimeout adds the request timeout to a context without a deadline.
@@ -350,15 +344,6 @@ func (m *Member) TransferLeadership(ctx context.Context, to uint64) error {
 
 // ShrinkLog frees the disk space of the log entries that this member has applied, see [raftstore.Node.ShrinkLog].
 func (m *Member) ShrinkLog(ctx context.Context) error { return m.node.ShrinkLog(ctx) }
-
-// Stats returns counters since Open.
-func (m *Member) Stats() raftstore.Stats { return m.node.Stats() }
-
-// Pending returns the number of writes in progress on this member.
-func (m *Member) Pending() int64 { return m.pending.Load() }
-
-// Peers returns the state of the connections to the other members.
-func (m *Member) Peers() []httppeer.PeerStats { return m.transport.Peers() }
 
 // Raft returns this member's commit index and term.
 func (m *Member) Raft() (index, term uint64) {

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
@@ -402,7 +403,7 @@ func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
 	for i, m := range c.members {
 		waitFor(t, func() bool {
 			leads := m.ID() == m.Leader() // the leader may change while waitFor polls
-			a := m.Activity()
+			a := friend.Of(m).Activity()
 			haveAllExpired := a.Expired >= 20 && a.Expired <= 20+doubtful
 			if len(a.Peers) != 2 || !haveAllExpired || a.Leading != leads {
 				return false
@@ -414,7 +415,7 @@ func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
 			}
 			return leads && a.Sent.Messages >= 2 || a.Received.Messages > 0
 		})
-		a := m.Activity()
+		a := friend.Of(m).Activity()
 		if a.Started.After(begun) || a.LeaderSince.Before(a.Started) || a.LeaderSince.After(time.Now()) {
 			t.Errorf("member %d: opened %v, leader since %v; members were open at %v", i, a.Started, a.LeaderSince, begun)
 		}
@@ -433,8 +434,8 @@ func TestAMemberAloneHasNothingToSend(t *testing.T) {
 	}
 	defer m.Close(t.Context())
 	<-m.Ready()
-	waitFor(t, func() bool { return m.Activity().Leading })
-	if a := m.Activity(); a.Sent.Messages != 0 || a.Received.Messages != 0 || len(a.Peers) != 0 {
+	waitFor(t, func() bool { return friend.Of(m).Activity().Leading })
+	if a := friend.Of(m).Activity(); a.Sent.Messages != 0 || a.Received.Messages != 0 || len(a.Peers) != 0 {
 		t.Errorf("activity is %+v, want none", a)
 	}
 }

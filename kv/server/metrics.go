@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/raftstats"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/rpc"
@@ -34,7 +36,7 @@ func memberRegistry(m *member.Member) *prometheus.Registry {
 
 // Collectors returns the metrics of a member.
 func Collectors(m *member.Member) []prometheus.Collector {
-	return []prometheus.Collector{etcdCollector{m}, raftmetrics.New(m)}
+	return []prometheus.Collector{etcdCollector{m}, raftmetrics.New(friend.Of(m).Node())}
 }
 
 // etcdCollector exports a member's metrics under the names of etcd 3.4. If a metric has another
@@ -51,9 +53,9 @@ func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
 	s.server(c.m)
 	s.gauge("strake_cluster_level", "Level of the cluster. Versions below it no longer start.", float64(c.m.Level()))
 	s.integrity(c.m.Integrity())
-	s.disk(c.m.Stats())
+	s.disk(raftStats(c.m))
 	s.v3(c.m.V3().Status())
-	for _, p := range c.m.Peers() {
+	for _, p := range friend.Of(c.m).Peers() {
 		s.peer(hexID(c.m.ID()), p)
 	}
 }
@@ -72,6 +74,11 @@ func (s scrape) integrity(i raftstore.Integrity) {
 	s.gauge("strake_store_verified_timestamp_seconds", "Last time at which this member has read all its files, or 0.", verified)
 	s.gauge("strake_store_confirmed_index", "Log entry of this member's latest hash if a majority has the same one, or 0.", confirmed)
 	s.gauge("strake_store_disputed", "1 while another member has other data, and no majority agrees.", disputed)
+}
+
+func raftStats(m *member.Member) raftstats.Stats {
+	node := friend.Of(m).Node()
+	return friend.Of(node).Stats()
 }
 
 func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
@@ -99,18 +106,19 @@ func (s scrape) counter(name, help string, v float64, labels ...string) {
 	s.add(prometheus.CounterValue, name, help, v, labels...)
 }
 
-func (s scrape) histogram(name, help string, h raftstore.Histogram, labels ...string) {
+func (s scrape) histogram(name, help string, h raftstats.Histogram, labels ...string) {
 	buckets := make(map[float64]uint64, len(h.Buckets))
 	var sum uint64
 	for i, n := range h.Buckets[:len(h.Buckets)-1] {
 		sum += n
-		buckets[float64(raftstore.BucketLimit(i))/float64(time.Second)] = sum
+		buckets[float64(raftstats.BucketLimit(i))/float64(time.Second)] = sum
 	}
 	s.out <- prometheus.MustNewConstHistogram(describe(name, help, labels), h.Count, h.Sum.Seconds(), buckets)
 }
 
 func (s scrape) server(m *member.Member) {
-	st, stats := m.Status(), m.Stats()
+	st, stats := m.Status(), raftStats(m)
+	pending := float64(friend.Of(m).Pending())
 	learner := false
 	for _, info := range m.Members() {
 		learner = learner || info.ID == st.ID && info.Learner
@@ -125,14 +133,14 @@ func (s scrape) server(m *member.Member) {
 	s.counter("etcd_server_leader_changes_seen_total", "Leader changes that this member saw.", float64(stats.LeaderChanges))
 	s.gauge("etcd_server_proposals_committed_total", "Last committed log index.", float64(st.Commit))
 	s.gauge("etcd_server_proposals_applied_total", "Last applied log index.", float64(st.Applied))
-	s.gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", float64(m.Pending()))
+	s.gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending)
 	s.counter("etcd_server_proposals_failed_total", "Failed writes.", failed)
-	s.gauge("etcd_server_pending_proposal_total", "Writes that are not committed yet.", float64(m.Pending()))
+	s.gauge("etcd_server_pending_proposal_total", "Writes that are not committed yet.", pending)
 	s.counter("etcd_server_proposal_failed_total", "Failed writes.", failed)
 	s.histogram("etcd_server_proposal_durations_seconds", "Time to commit and apply a write, on the leader.", stats.Commit)
 }
 
-func (s scrape) disk(stats raftstore.Stats) {
+func (s scrape) disk(stats raftstats.Stats) {
 	for _, name := range []string{"etcd_disk_wal_fsync_duration_seconds", "etcd_wal_fsync_durations_seconds"} {
 		s.histogram(name, "Time to write and sync a batch of log entries.", stats.Append)
 	}
@@ -159,7 +167,7 @@ func (s scrape) peer(self string, p httppeer.PeerStats) {
 	s.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to the peer.", float64(p.Sent), "To", id)
 	s.counter("etcd_network_peer_received_bytes_total", "Bytes received from the peer.", float64(p.Received), "From", id)
 	s.counter("etcd_network_peer_sent_failures_total", "Messages to the peer that were dropped.", float64(p.Dropped), "To", id)
-	s.histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", p.RTTs, "To", id)
+	s.histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", friend.Of(p), "To", id)
 	s.gauge("etcd_network_peer_round_trip_average_seconds", "Recent round-trip time to the peer.", p.RTT.Seconds(), "To", id)
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/kv/httpapi"
+	"github.com/strakeproject/strake/kv/internal/nov3"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/proxy"
 	"github.com/strakeproject/strake/raftstore"
@@ -45,7 +45,7 @@ func (c *Config) runProxy(ctx context.Context, log *slog.Logger, ready func(Info
 		return err
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/", httpapi.RefuseGRPC(p))
+	mux.Handle("/", nov3.RefuseGRPC(p))
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {

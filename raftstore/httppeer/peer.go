@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/raftstats"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -27,8 +29,6 @@ type PeerStats struct {
 	// RTT is the average round-trip time of about the last eight pings on the
 	// control stream. It is 0 until it is known.
 	RTT time.Duration
-	// RTTs has the round-trip times of all pings.
-	RTTs raftstore.Histogram
 	// Streams is how many of the two streams to the peer are open.
 	Streams int
 	// Queued is the number of bytes that wait to be sent.
@@ -40,7 +40,12 @@ type PeerStats struct {
 	Dropped uint64
 	// Reconnects counts how often a broken stream to the peer was opened again.
 	Reconnects uint64
+
+	roundTrips
 }
+
+// roundTrips is the door to the round-trip times of all pings, for the metrics of kv/server.
+type roundTrips = friend.Door[raftstats.Histogram]
 
 // Peers returns statistics about all peers, sorted by id.
 func (t *Transport) Peers() []PeerStats {
@@ -132,12 +137,14 @@ type traffic struct {
 	dropped                  atomic.Uint64
 
 	mu        sync.Mutex
-	connStats PeerStats // only Streams, Reconnects, RTT and RTTs; guarded by mu
+	connStats PeerStats           // only Streams, Reconnects and RTT; guarded by mu
+	rtts      raftstats.Histogram // guarded by mu
 }
 
 func (c *traffic) stats(now time.Time) PeerStats {
 	c.mu.Lock()
 	s := c.connStats
+	s.roundTrips = friend.NewDoor(c.rtts)
 	c.mu.Unlock()
 	s.Sent, s.Received, s.Dropped = c.sentBytes.Load(), c.receivedBytes.Load(), c.dropped.Load()
 	if heard := c.heard.Load(); heard != 0 {
@@ -160,7 +167,7 @@ func (c *traffic) addDropped(messages int) { c.dropped.Add(uint64(messages)) }
 func (c *traffic) addRTT(took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.connStats.RTTs.Observe(took)
+	c.rtts.Observe(took)
 	if c.connStats.RTT == 0 {
 		c.connStats.RTT = took
 		return

@@ -6,25 +6,19 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/raftstats"
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// Source is a raftstore.Node, or a type that contains one.
-type Source interface {
-	Status() raftstore.Status
-	Stats() raftstore.Stats
-}
-
-var _ Source = (*raftstore.Node)(nil)
-
 // Collector is a prometheus.Collector for one node.
-type Collector struct{ node Source }
+type Collector struct{ node *raftstore.Node }
 
 var _ prometheus.Collector = Collector{}
 
 // New returns the Collector for a node. The metrics have no label for the node. If a process has
 // several nodes, use prometheus.WrapRegistererWith.
-func New(node Source) Collector { return Collector{node} }
+func New(node *raftstore.Node) Collector { return Collector{node} }
 
 func desc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("raftstore_"+name, help, labels, nil)
@@ -34,40 +28,40 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 type metric struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
-	read func(st raftstore.Status, s raftstore.Stats) float64
+	read func(st raftstore.Status, s raftstats.Stats) float64
 }
 
-func counter(name, help string, read func(raftstore.Stats) uint64) metric {
-	return metric{desc(name+"_total", help), prometheus.CounterValue, func(_ raftstore.Status, s raftstore.Stats) float64 { return float64(read(s)) }}
+func counter(name, help string, read func(raftstats.Stats) uint64) metric {
+	return metric{desc(name+"_total", help), prometheus.CounterValue, func(_ raftstore.Status, s raftstats.Stats) float64 { return float64(read(s)) }}
 }
 
-func gauge(name, help string, read func(raftstore.Status, raftstore.Stats) float64) metric {
+func gauge(name, help string, read func(raftstore.Status, raftstats.Stats) float64) metric {
 	return metric{desc(name, help), prometheus.GaugeValue, read}
 }
 
 // metrics returns all metrics without labels.
 func metrics() []metric {
 	return []metric{
-		counter("loop_iterations", "Iterations of the raft loop.", func(s raftstore.Stats) uint64 { return s.Iterations }),
-		counter("entries", "Log entries that this member proposed as leader.", func(s raftstore.Stats) uint64 { return s.Entries }),
-		counter("entry_commands", "Commands in log entries that this member proposed as leader.", func(s raftstore.Stats) uint64 { return s.Commands }),
-		counter("leader_changes", "Changes of the leader that this member has seen.", func(s raftstore.Stats) uint64 { return s.LeaderChanges }),
-		counter("readindex_rounds", "Read rounds that were confirmed.", func(s raftstore.Stats) uint64 { return s.ReadRounds }),
-		counter("readindex_requests", "Requests sent to confirm read rounds.", func(s raftstore.Stats) uint64 { return s.ReadRequests }),
-		counter("log_truncations", "Times that the log was trimmed.", func(s raftstore.Stats) uint64 { return s.Truncations }),
-		counter("log_disk_reads", "Reads of log entries that were no longer in memory.", func(s raftstore.Stats) uint64 { return s.DiskReads }),
-		counter("snapshot_send", "Attempts to send a snapshot.", func(s raftstore.Stats) uint64 { return s.SnapshotsSent }),
-		counter("snapshot_send_fail", "Failed attempts to send a snapshot.", func(s raftstore.Stats) uint64 { return s.SnapshotsUnsent }),
-		counter("snapshot_install", "Snapshots that were installed here.", func(s raftstore.Stats) uint64 { return s.SnapshotsReceived }),
-		counter("conf_changes", "Changes of membership that were applied.", func(s raftstore.Stats) uint64 { return s.Changes }),
-		counter("implausible_heartbeats", "Heartbeats dropped because they commit entries that the log here does not have.", func(s raftstore.Stats) uint64 { return s.Implausible }),
-		gauge("queue_bytes", "Bytes of commands that wait for the log.", func(_ raftstore.Status, s raftstore.Stats) float64 { return float64(s.QueuedBytes) }),
-		gauge("term", "The current term.", func(st raftstore.Status, _ raftstore.Stats) float64 { return float64(st.Term) }),
-		gauge("is_leader", "1 while this member leads.", func(st raftstore.Status, _ raftstore.Stats) float64 { return flag(st.Role == raftstore.Leader) }),
-		gauge("has_leader", "1 while this member knows of a leader.", func(st raftstore.Status, _ raftstore.Stats) float64 { return flag(st.Leader != 0) }),
-		gauge("apply_lag_entries", "Committed log entries that are not yet applied.", func(st raftstore.Status, _ raftstore.Stats) float64 { return float64(st.Commit - st.Applied) }),
-		gauge("log_first", "Index of the first entry in the log.", func(st raftstore.Status, _ raftstore.Stats) float64 { return float64(st.First) }),
-		gauge("log_last", "Index of the last entry in the log.", func(st raftstore.Status, _ raftstore.Stats) float64 { return float64(st.Last) }),
+		counter("loop_iterations", "Iterations of the raft loop.", func(s raftstats.Stats) uint64 { return s.Iterations }),
+		counter("entries", "Log entries that this member proposed as leader.", func(s raftstats.Stats) uint64 { return s.Entries }),
+		counter("entry_commands", "Commands in log entries that this member proposed as leader.", func(s raftstats.Stats) uint64 { return s.Commands }),
+		counter("leader_changes", "Changes of the leader that this member has seen.", func(s raftstats.Stats) uint64 { return s.LeaderChanges }),
+		counter("readindex_rounds", "Read rounds that were confirmed.", func(s raftstats.Stats) uint64 { return s.ReadRounds }),
+		counter("readindex_requests", "Requests sent to confirm read rounds.", func(s raftstats.Stats) uint64 { return s.ReadRequests }),
+		counter("log_truncations", "Times that the log was trimmed.", func(s raftstats.Stats) uint64 { return s.Truncations }),
+		counter("log_disk_reads", "Reads of log entries that were no longer in memory.", func(s raftstats.Stats) uint64 { return s.DiskReads }),
+		counter("snapshot_send", "Attempts to send a snapshot.", func(s raftstats.Stats) uint64 { return s.SnapshotsSent }),
+		counter("snapshot_send_fail", "Failed attempts to send a snapshot.", func(s raftstats.Stats) uint64 { return s.SnapshotsUnsent }),
+		counter("snapshot_install", "Snapshots that were installed here.", func(s raftstats.Stats) uint64 { return s.SnapshotsReceived }),
+		counter("conf_changes", "Changes of membership that were applied.", func(s raftstats.Stats) uint64 { return s.Changes }),
+		counter("implausible_heartbeats", "Heartbeats dropped because they commit entries that the log here does not have.", func(s raftstats.Stats) uint64 { return s.Implausible }),
+		gauge("queue_bytes", "Bytes of commands that wait for the log.", func(_ raftstore.Status, s raftstats.Stats) float64 { return float64(s.QueuedBytes) }),
+		gauge("term", "The current term.", func(st raftstore.Status, _ raftstats.Stats) float64 { return float64(st.Term) }),
+		gauge("is_leader", "1 while this member leads.", func(st raftstore.Status, _ raftstats.Stats) float64 { return flag(st.Role == raftstore.Leader) }),
+		gauge("has_leader", "1 while this member knows of a leader.", func(st raftstore.Status, _ raftstats.Stats) float64 { return flag(st.Leader != 0) }),
+		gauge("apply_lag_entries", "Committed log entries that are not yet applied.", func(st raftstore.Status, _ raftstats.Stats) float64 { return float64(st.Commit - st.Applied) }),
+		gauge("log_first", "Index of the first entry in the log.", func(st raftstore.Status, _ raftstats.Stats) float64 { return float64(st.First) }),
+		gauge("log_last", "Index of the last entry in the log.", func(st raftstore.Status, _ raftstats.Stats) float64 { return float64(st.Last) }),
 	}
 }
 
@@ -84,7 +78,7 @@ func (c Collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect reads the node.
 func (c Collector) Collect(out chan<- prometheus.Metric) {
-	st, s := c.node.Status(), c.node.Stats()
+	st, s := c.node.Status(), friend.Of(c.node).Stats()
 	for _, m := range metrics() {
 		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.read(st, s))
 	}
@@ -104,12 +98,12 @@ func (c Collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func histogram(d *prometheus.Desc, h raftstore.Histogram) prometheus.Metric {
+func histogram(d *prometheus.Desc, h raftstats.Histogram) prometheus.Metric {
 	buckets := make(map[float64]uint64, len(h.Buckets))
 	var sum uint64
 	for i, n := range h.Buckets[:len(h.Buckets)-1] {
 		sum += n
-		buckets[float64(raftstore.BucketLimit(i))/float64(time.Second)] = sum
+		buckets[float64(raftstats.BucketLimit(i))/float64(time.Second)] = sum
 	}
 	return prometheus.MustNewConstHistogram(d, h.Count, h.Sum.Seconds(), buckets)
 }

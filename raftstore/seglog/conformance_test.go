@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/internal/logcheck"
 	"github.com/strakeproject/strake/raftstore/raftsim"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -184,7 +185,7 @@ func failOnce(t *testing.T, f raftsim.Fault) (hit bool) {
 		mustClose(t, store)
 		return true
 	}
-	rec, err := raftsim.RecordLog(store)
+	rec, err := logcheck.RecordLog(store)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -298,9 +299,9 @@ func TestAForgedRecordIsRefused(t *testing.T) {
 }
 
 // writeGroups appends 8 groups. last is the mark before the last one.
-func writeGroups(t *testing.T, d *raftsim.Disk) (rec *raftsim.LogRecorder, last raftsim.LogMark) {
+func writeGroups(t *testing.T, d *raftsim.Disk) (rec *logcheck.LogRecorder, last logcheck.LogMark) {
 	t.Helper()
-	rec, err := raftsim.RecordLog(mustOpen(t, 8<<10, d))
+	rec, err := logcheck.RecordLog(mustOpen(t, 8<<10, d))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/internal/logcheck"
 	"github.com/strakeproject/strake/raftstore/raftsim"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -53,7 +54,7 @@ type moment struct {
 	op            raftsim.Op
 	disk          *raftsim.Disk
 	keep          int
-	before, after raftsim.LogMark
+	before, after logcheck.LogMark
 }
 
 func (m moment) String() string {
@@ -77,7 +78,7 @@ func TestCrashesAtEveryOperation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		rec, err := raftsim.RecordLog(log)
+		rec, err := logcheck.RecordLog(log)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +127,7 @@ func TestCrashesAtEveryOperation(t *testing.T) {
 }
 
 // survive checks that the log after a crash is correct and can be used.
-func (m moment) survive(rec *raftsim.LogRecorder, open func(*raftsim.Disk) (raftstore.LogStore, error), rng *rand.Rand) error {
+func (m moment) survive(rec *logcheck.LogRecorder, open func(*raftsim.Disk) (raftstore.LogStore, error), rng *rand.Rand) error {
 	// Lose power again while the log is being opened.
 	m.disk.Inject(raftsim.Fault{After: rng.IntN(8), Err: raftsim.ErrPowerLoss})
 	if log, err := open(m.disk); err == nil {
@@ -142,7 +143,7 @@ func (m moment) survive(rec *raftsim.LogRecorder, open func(*raftsim.Disk) (raft
 	}
 	// Lost records must not come back: not those that Open has removed, and not by way
 	// of new records with equal data.
-	next, err := raftsim.RecordLog(log)
+	next, err := logcheck.RecordLog(log)
 	if err != nil {
 		return err
 	}
@@ -160,7 +161,7 @@ func (m moment) survive(rec *raftsim.LogRecorder, open func(*raftsim.Disk) (raft
 		if err := next.CheckSurvivor(log, mark, mark); err != nil {
 			return fmt.Errorf("opened once more: %w", err)
 		}
-		if next, err = raftsim.RecordLog(log); err != nil {
+		if next, err = logcheck.RecordLog(log); err != nil {
 			return err
 		}
 		g := raftstore.LogGroup{Entries: []raftstore.LogEntry{{Index: st.Last + 1 + i, Term: 1, Data: make([]byte, 700)}}}
@@ -209,7 +210,7 @@ func openAfterFailure(t *testing.T, f raftsim.Fault) bool {
 	if log, err = open(d); err != nil {
 		t.Fatalf("open after %+v: %v", f, err)
 	}
-	rec, err := raftsim.RecordLog(log)
+	rec, err := logcheck.RecordLog(log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -260,7 +261,7 @@ func TestWhatWasCutDoesNotComeBackBehindWhatTakesItsPlace(t *testing.T) {
 	if log, err = open(left); err != nil {
 		t.Fatal(err)
 	}
-	rec, err := raftsim.RecordLog(log)
+	rec, err := logcheck.RecordLog(log)
 	if err != nil {
 		t.Fatal(err)
 	}

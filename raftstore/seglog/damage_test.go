@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/internal/logcheck"
 	"github.com/strakeproject/strake/raftstore/raftsim"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -74,14 +75,14 @@ func TestADamagedLogIsRefused(t *testing.T) {
 }
 
 // closedLog returns the disk of a closed log with several segments.
-func closedLog(t *testing.T) (*raftsim.Disk, *raftsim.LogRecorder) {
+func closedLog(t *testing.T) (*raftsim.Disk, *logcheck.LogRecorder) {
 	t.Helper()
 	d := raftsim.NewDisk()
 	log, err := opener(8 << 10)(d)
 	if err != nil {
 		t.Fatal(err)
 	}
-	rec, err := raftsim.RecordLog(log)
+	rec, err := logcheck.RecordLog(log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +164,7 @@ func TestAHoleInWhatWasNotSyncedIsCut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		rec, err := raftsim.RecordLog(log)
+		rec, err := logcheck.RecordLog(log)
 		if err != nil {
 			t.Fatal(err)
 		}

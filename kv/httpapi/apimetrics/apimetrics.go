@@ -24,7 +24,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/httpapi"
+	"github.com/strakeproject/strake/kv/internal/stats"
 )
 
 // Collector is a prometheus.Collector for one API.
@@ -40,7 +42,7 @@ func (Collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c Collector) Collect(out chan<- prometheus.Metric) {
-	counts := c.api.Counts()
+	counts := friend.Of(c.api).Counts()
 	for _, m := range counts.Methods {
 		collectMethod(out, m)
 	}
@@ -59,7 +61,7 @@ func (c Collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func collectMethod(out chan<- prometheus.Metric, m httpapi.MethodCounts) {
+func collectMethod(out chan<- prometheus.Metric, m stats.MethodCounts) {
 	if m.Received == 0 && len(m.Failed) == 0 {
 		return
 	}
@@ -70,7 +72,7 @@ func collectMethod(out chan<- prometheus.Metric, m httpapi.MethodCounts) {
 	buckets, sum := make(map[float64]uint64, len(m.Duration.Buckets)), uint64(0)
 	for i, n := range m.Duration.Buckets {
 		sum += n
-		buckets[httpapi.BucketLimit(i).Seconds()] = sum
+		buckets[stats.BucketLimit(i).Seconds()] = sum
 	}
 	for _, name := range []string{"etcd_http_successful_duration_seconds", "etcd_http_successful_duration_second"} {
 		d := prometheus.NewDesc(name, "Duration of successful requests for keys, without watches.", []string{"method"}, nil)

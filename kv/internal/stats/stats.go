@@ -1,8 +1,11 @@
-// Package stats has the statistics that kv/member collects and kv/httpapi serves under
-// /v2/stats.
+// Package stats has the statistics that kv/member and kv/httpapi collect, for /v2/stats and
+// for metrics.
 package stats
 
 import "time"
+
+// Source is the plumbing of a member, see package friend.
+type Source interface{ Activity() Member }
 
 // Member has the statistics of a member and its connections since the member started.
 type Member struct {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/internal/logcheck"
 	"github.com/strakeproject/strake/raftstore/raftsim"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -38,7 +39,7 @@ type host struct {
 	// These are guarded by the cluster's mu.
 	node  *raftstore.Node // nil while down
 	state *ledger
-	log   *raftsim.LogRecorder
+	log   *logcheck.LogRecorder
 }
 
 func newCluster(t testing.TB, names ...string) *cluster {
@@ -73,7 +74,7 @@ func (c *cluster) open(h *host) error {
 	if err != nil {
 		return err
 	}
-	rec, err := raftsim.RecordLog(log)
+	rec, err := logcheck.RecordLog(log)
 	if err != nil {
 		return errors.Join(err, log.Close())
 	}

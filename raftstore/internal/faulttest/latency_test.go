@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -57,9 +58,9 @@ func TestEntriesGrowWithTheLatencyOfTheQuorum(t *testing.T) {
 				c.write(names[0], "first", 1, 10)
 				c.net.Delay(tt.delay)
 				time.Sleep(time.Second)
-				before := c.node(names[0]).Stats()
+				before := friend.Of(c.node(names[0])).Stats()
 				slowest := c.proposeEach(names[0], tt.commands, tt.interval)
-				after := c.node(names[0]).Stats()
+				after := friend.Of(c.node(names[0])).Stats()
 				if got := int64(after.Commands - before.Commands); got != int64(tt.commands) {
 					t.Errorf("%d commands were framed, not %d", got, tt.commands)
 				}
@@ -105,9 +106,9 @@ func TestAnEntryTellsOfTheOneBefore(t *testing.T) {
 		c.write(leader, "first", 1, 10)
 		c.net.Delay(200 * time.Microsecond)
 		time.Sleep(time.Second)
-		entries, messages := c.node(leader).Stats().Entries, sent[leader].Load()
+		entries, messages := friend.Of(c.node(leader)).Stats().Entries, sent[leader].Load()
 		c.proposeEach(leader, 5000, 10*time.Microsecond)
-		entries, messages = c.node(leader).Stats().Entries-entries, sent[leader].Load()-messages
+		entries, messages = friend.Of(c.node(leader)).Stats().Entries-entries, sent[leader].Load()-messages
 		// There may be some heartbeats, and a message with the last commit index.
 		if most := 2*int64(entries) + 10; messages > most {
 			t.Errorf("%d messages to two followers for %d entries, more than %d", messages, entries, most)

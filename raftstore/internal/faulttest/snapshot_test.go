@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -63,7 +64,7 @@ func TestTheLogStaysForWhoIsBeingSentASnapshot(t *testing.T) {
 		if err := c.check(c.names()...); err != nil {
 			t.Error(err)
 		}
-		if got := c.node(behind).Stats().SnapshotsReceived; got != 1 {
+		if got := friend.Of(c.node(behind)).Stats().SnapshotsReceived; got != 1 {
 			t.Errorf("%s got %d snapshots, want 1", behind, got)
 		}
 		fill("afterwards")
@@ -95,7 +96,7 @@ func TestALogThatHasStoppedGrowingShrinks(t *testing.T) {
 			t.Error(err)
 		}
 		for _, name := range c.names() {
-			if st := c.node(name).Status(); st.First < busy.Last || c.node(name).Stats().SnapshotsReceived != 0 {
+			if st := c.node(name).Status(); st.First < busy.Last || friend.Of(c.node(name)).Stats().SnapshotsReceived != 0 {
 				t.Errorf("the log of %s begins at %d, want %d or later without a snapshot", name, st.First, busy.Last)
 			}
 		}
@@ -131,7 +132,7 @@ func TestACallerIsNotToldThatWhatASnapshotHoldsWasDropped(t *testing.T) {
 		}
 		c.net.Heal()
 		caller.Wait()
-		if got := c.node(leader).Stats(); got.SnapshotsReceived != 1 || got.Unknown != 1 {
+		if got := friend.Of(c.node(leader)).Stats(); got.SnapshotsReceived != 1 || got.Unknown != 1 {
 			t.Errorf("%d snapshots were installed and %d outcomes unknown, want 1 and 1", got.SnapshotsReceived, got.Unknown)
 		}
 		if err := c.check(c.names()...); err != nil {

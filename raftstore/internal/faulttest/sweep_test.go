@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/internal/logcheck"
 	"github.com/strakeproject/strake/raftstore/raftsim"
 )
 
@@ -87,8 +88,8 @@ type leftover struct {
 	host          *host
 	disk          *raftsim.Disk
 	seen          *record
-	log           *raftsim.LogRecorder // nil before the log was opened
-	before, after raftsim.LogMark
+	log           *logcheck.LogRecorder // nil before the log was opened
+	before, after logcheck.LogMark
 	durable       uint64 // the result of Durable
 }
 
