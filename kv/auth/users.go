@@ -74,12 +74,12 @@ func (c *RoleChange) Updates() bool { return !c.Grant.empty() || !c.Revoke.empty
 // for a new role, Grant and Revoke are for an existing role.
 func (c *RoleChange) Contradicts() bool { return c.Updates() && !c.Permissions.empty() }
 
-// Updates reports whether the change grants or revokes roles of an existing user.
-func (c *UserChange) Updates() bool { return len(c.Grant) > 0 || len(c.Revoke) > 0 }
+// updates reports whether the change grants or revokes roles of an existing user.
+func (c *UserChange) updates() bool { return len(c.Grant) > 0 || len(c.Revoke) > 0 }
 
 // Contradicts reports whether the change has both Roles and Grant or Revoke. Roles are for a new
 // user, Grant and Revoke are for an existing user.
-func (c *UserChange) Contradicts() bool { return c.Updates() && len(c.Roles) > 0 }
+func (c *UserChange) Contradicts() bool { return c.updates() && len(c.Roles) > 0 }
 
 var rootRole = Role{Name: RootRole, Permissions: everything}
 
@@ -254,7 +254,7 @@ func (s *state) role(name string) (Role, error) {
 func (s *state) withUser(c UserChange, hash string) (next *state, u User, created bool, err error) {
 	old, exists := s.account(c.Name)
 	switch {
-	case c.Updates() || exists && len(c.Roles) == 0:
+	case c.updates() || exists && len(c.Roles) == 0:
 		return s.withUpdatedUser(c, old, exists, hash)
 	case hash == "":
 		return s, User{}, false, &Error{Invalid, fmt.Sprintf("Cannot create user %s with an empty password", c.Name)}

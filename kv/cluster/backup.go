@@ -16,6 +16,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
@@ -112,7 +113,7 @@ func (c Config) bootstrap(ctx context.Context, self trust.Machine, secret string
 		id, err = trust.Create(ctx, c.Dir, m, self, secret)
 	}
 	if err == nil {
-		err = id.RaiseLevel(ctx, m, kv.MaxLevel, id.Machines())
+		err = friend.Of(id).RaiseLevel(ctx, m, kv.MaxLevel, id.Machines())
 	}
 	return id, errors.Join(err, m.Close(context.WithoutCancel(ctx)))
 }

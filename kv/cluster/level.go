@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 )
@@ -114,7 +115,7 @@ func (n *Node) tryLevel(ctx context.Context) error {
 	if err != nil || l.Next == l.Current || len(l.Holds) > 0 {
 		return err
 	}
-	return n.id.RaiseLevel(ctx, n.client, l.Current+1, ready)
+	return friend.Of(n.id).RaiseLevel(ctx, n.client, l.Current+1, ready)
 }
 
 // LevelHolder can keep the level of the cluster from rising.

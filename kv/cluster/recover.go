@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
@@ -374,7 +375,9 @@ func (c *controller) switchStore(ctx context.Context, r *recoveryRecord, before 
 	if pending, err := member.Exists(dir); err != nil || !pending {
 		return err
 	}
-	err := c.editNewStore(ctx, func(store kv.Store) error { return c.id.Replace(ctx, store, r.Survivors, r.Epoch*versionsPerEpoch) })
+	err := c.editNewStore(ctx, func(store kv.Store) error {
+		return friend.Of(c.id).Replace(ctx, store, r.Survivors, r.Epoch*versionsPerEpoch)
+	})
 	if err == nil {
 		err = c.keepOldStore(r, before)
 	}

@@ -101,7 +101,7 @@ func (id *Identity) Level() int {
 
 // RaiseLevel makes the cluster refuse the joins of versions below a level. It fails unless all machines
 // of the cluster are among the ready ones. A retry is safe.
-func (id *Identity) RaiseLevel(ctx context.Context, store kv.Store, level int, ready []Machine) error {
+func (id plumbing) RaiseLevel(ctx context.Context, store kv.Store, level int, ready []Machine) error {
 	return id.update(ctx, store, func(l *list) error {
 		for _, m := range l.Machines {
 			if l.Level < level && !slices.Contains(ready, m) {
@@ -174,7 +174,7 @@ func (id *Identity) Revoke(ctx context.Context, store kv.Store, m Machine) error
 // Replace sets the list in a recovered store, and cancels all unused tokens. The new list has a version
 // above the given one, which must not be lower than that of any machine. Replace fails unless it has saved
 // the list on this machine. A retry is safe.
-func (id *Identity) Replace(ctx context.Context, store kv.Store, machines []Machine, version uint64) error {
+func (id plumbing) Replace(ctx context.Context, store kv.Store, machines []Machine, version uint64) error {
 	_, err := store.Create(ctx, listKey, list{}.encode(), kv.CreateOptions{}) // a salvaged store may lack it
 	if err != nil && !errors.Is(err, kv.ErrKeyExists) {
 		return fmt.Errorf("write the list of machines: %w", err)

@@ -53,6 +53,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv"
 )
@@ -81,6 +82,7 @@ var ErrUntrusted = errors.New("peer is not a machine of this cluster")
 // Identity has the keys of one machine, and its copy of the list of machines. It is safe for
 // concurrent use.
 type Identity struct {
+	door
 	dir        string
 	stored     identity
 	key, caKey *ecdsa.PrivateKey
@@ -91,6 +93,11 @@ type Identity struct {
 	list    list              // guarded by mu
 	changed chan struct{}     // closed and replaced when list changes; guarded by mu
 }
+
+// plumbing has the methods of an Identity that only our own packages call.
+type plumbing struct{ *Identity }
+
+type door = friend.Door[plumbing]
 
 // identity is the content of identityFile. Keys and certificates are in DER.
 type identity struct {
@@ -137,6 +144,7 @@ func Create(ctx context.Context, dir string, store kv.Store, self Machine, secre
 // fs.ErrNotExist.
 func Load(dir string) (*Identity, error) {
 	id := &Identity{dir: dir, changed: make(chan struct{})}
+	id.door = friend.NewDoor(plumbing{id})
 	if err := readFile(dir, identityFile, &id.stored); err != nil {
 		return nil, err
 	}

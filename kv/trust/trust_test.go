@@ -26,6 +26,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/kv/trust"
@@ -240,12 +241,12 @@ func TestTheLevelReturnsAfterAnOldVersionHasDroppedIt(t *testing.T) {
 	ctx, dir, store := t.Context(), t.TempDir(), memory.New()
 	defer store.Close()
 	id := must(trust.Create(ctx, dir, store, machine(1), "hunter2"))
-	if err := id.RaiseLevel(ctx, store, 1, nil); err == nil {
+	if err := friend.Of(id).RaiseLevel(ctx, store, 1, nil); err == nil {
 		t.Error("the level rose without a ready machine")
 	}
 	path := filepath.Join(dir, "machines.json")
 	err := errors.Join(
-		id.RaiseLevel(ctx, store, 1, id.Machines()),
+		friend.Of(id).RaiseLevel(ctx, store, 1, id.Machines()),
 		os.WriteFile(path, bytes.ReplaceAll(must(os.ReadFile(path)), []byte("Level"), []byte("Dropped")), 0o600),
 		must(trust.Load(dir)).Refresh(ctx, store),
 	)
@@ -261,7 +262,7 @@ func TestAWitnessNeedsLevel1(t *testing.T) {
 	if _, err := s.join(token, witness); !errors.Is(err, trust.ErrRefused) {
 		t.Errorf("at level 0: got %v", err)
 	}
-	must(0, s.RaiseLevel(t.Context(), s.store, 1, s.Machines()))
+	must(0, friend.Of(s).RaiseLevel(t.Context(), s.store, 1, s.Machines()))
 	if self := must(s.join(token, witness)).Self(); !self.Witness || s.Machines()[1] != self {
 		t.Errorf("got %v in %v", self, s.Machines())
 	}
