@@ -98,7 +98,6 @@ func (c Config) ports(m trust.Machine) []string {
 }
 
 // CheckPorts returns an error unless this machine reaches both ports of the store on a member or a spare.
-// A spare of version 0.1.0 does not listen.
 func (n *Node) CheckPorts(ctx context.Context, m trust.Machine) error {
 	d := n.dialer()
 	settings := n.id.Client()

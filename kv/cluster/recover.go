@@ -126,8 +126,7 @@ func (c Config) deleteRecord() error {
 	return errors.Join(os.Remove(c.recordFile()), atomicfile.SyncDir(c.Dir))
 }
 
-// PlanRecovery asks all machines, and changes nothing. It fails with ErrHasQuorum, ErrNoData or ErrRemoved,
-// or with errors.ErrUnsupported if a survivor runs version 0.1.0.
+// PlanRecovery asks all machines, and changes nothing. It fails with ErrHasQuorum, ErrNoData or ErrRemoved.
 func (n *Node) PlanRecovery(ctx context.Context) (Recovery, error) {
 	r, err := n.planRecovery(ctx, n.id.Machines())
 	return r.Recovery, err

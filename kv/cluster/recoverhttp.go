@@ -60,7 +60,7 @@ func (n *Node) ask(ctx context.Context, m trust.Machine, question string, r reco
 	case status == http.StatusConflict:
 		return s, fmt.Errorf("on %s: %s", m.Name, bytes.TrimSpace(body))
 	case status != http.StatusOK || json.Unmarshal(body, &s) != nil:
-		return s, fmt.Errorf("%w: %s runs a version without recovery", errors.ErrUnsupported, m.Name)
+		return s, fmt.Errorf("%s responds with status %d, and not with its state", m.Name, status)
 	case s.Untrusted && s.Version >= n.id.Version():
 		return s, ErrRemoved
 	case s.Untrusted:

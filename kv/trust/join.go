@@ -171,9 +171,6 @@ func join(ctx context.Context, dir, address string, token Token, stored identity
 	switch reason := strings.TrimSpace(string(body)); response.StatusCode {
 	case http.StatusOK:
 	case http.StatusForbidden:
-		if stored.Self.Witness {
-			reason += " (a witness also needs a version after 0.1.0 on all machines)"
-		}
 		return nil, fmt.Errorf("%w: %s", ErrRefused, reason)
 	default:
 		return nil, fmt.Errorf("%s responds with %s: %s", address, response.Status, reason)

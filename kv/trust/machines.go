@@ -203,7 +203,7 @@ func (id *Identity) update(ctx context.Context, store kv.Store, change func(*lis
 			return err
 		}
 		before := l.encode()
-		l.Level = max(l.Level, level) // version 0.1.0 drops the field
+		l.Level = max(l.Level, level) // a salvaged store may lack the field
 		if err := change(&l); err != nil || l.encode() == before {
 			return err
 		}
@@ -227,11 +227,6 @@ func (id *Identity) adopt(value string) (l list, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	id.list.Level = max(id.list.Level, l.Level) // version 0.1.0 saves a list without its level
-	for i, m := range l.Machines {              // it also drops Witness
-		if m.Witness = true; slices.Contains(id.list.Machines, m) {
-			l.Machines[i] = m
-		}
-	}
 	if l.Version > id.list.Version {
 		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: id.list.Level, Timing: l.Timing}
 		close(id.changed)
