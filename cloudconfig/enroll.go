@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/unit"
 )
@@ -150,8 +151,8 @@ func checkMachineName(text string) error {
 // HasJoinSecret reports whether user-data contains a join token or a join key. Only the owner of a file
 // with such user-data should be able to read it.
 func HasJoinSecret(data []byte) bool {
-	parts, _ := Unpack(data) // after an error, only the plain text counts
-	return jointoken.IsIn(string(data)) || slices.ContainsFunc(parts, func(p Part) bool { return jointoken.IsIn(p.Text) })
+	parts, _ := userdata.Unpack(data) // after an error, only the plain text counts
+	return jointoken.IsIn(string(data)) || slices.ContainsFunc(parts, func(p userdata.Part) bool { return jointoken.IsIn(p.Text) })
 }
 
 // finishStrake checks the section against the rest of the document.

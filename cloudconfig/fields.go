@@ -15,6 +15,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/settings"
 )
 
@@ -473,12 +474,7 @@ func discoveryOK(text string) bool {
 	return err == nil
 }
 
-const (
-	defaultMode fs.FileMode = 0o644
-
-	// maxDecoded limits the decompressed size of user-data, and of all files together.
-	maxDecoded = 64 << 20
-)
+const defaultMode fs.FileMode = 0o644
 
 // defaultModeOf returns the mode of a new file of write_files that has no permissions.
 func defaultModeOf(name string) fs.FileMode {
@@ -600,22 +596,22 @@ func (d *decoder) decodeContent(content, encoding string) (string, error) {
 		return "", fmt.Errorf("unsupported encoding %q", encoding)
 	}
 	if strings.HasSuffix(encoding, "64") {
-		raw, err := base64.StdEncoding.DecodeString(stripBlanks(content))
+		raw, err := base64.StdEncoding.DecodeString(userdata.StripBlanks(content))
 		if err != nil {
 			return "", fmt.Errorf("unable to decode base64: %w", err)
 		}
 		content = string(raw)
 	}
 	if strings.HasPrefix(encoding, "gz") {
-		raw, err := gunzip([]byte(content), maxDecoded-d.decoded)
+		raw, err := userdata.Gunzip([]byte(content), userdata.MaxDecoded-d.decoded)
 		if err != nil {
 			return "", fmt.Errorf("unable to decode gzip: %w", err)
 		}
 		content = string(raw)
 	}
 	d.decoded += int64(len(content))
-	if d.decoded > maxDecoded {
-		return "", errTooLarge
+	if d.decoded > userdata.MaxDecoded {
+		return "", userdata.ErrTooLarge
 	}
 	return content, nil
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 // addConfigs adds the configurations in testdata/configs to the seeds of a fuzz test.
@@ -40,8 +41,8 @@ func FuzzParse(f *testing.F) {
 		if err == nil {
 			config.Dropins()
 		}
-		switch cloudconfig.KindOf(text) {
-		case cloudconfig.KindCloudConfig, cloudconfig.KindUnknown:
+		switch userdata.KindOf(text) {
+		case userdata.KindCloudConfig, userdata.KindUnknown:
 		default:
 			return
 		}
@@ -74,10 +75,10 @@ func FuzzRead(f *testing.F) {
 		report := cloudconfig.Validate(data)
 		_, err := cloudconfig.Read(data, cloudconfig.Addresses{})
 		failed := slices.ContainsFunc(report, func(e cloudconfig.Entry) bool { return e.Severity == cloudconfig.SeverityError })
-		if err != nil && !failed && !bytes.Contains(data, []byte("_ipv")) && cloudconfig.KindOf(data) == cloudconfig.KindCloudConfig {
+		if err != nil && !failed && !bytes.Contains(data, []byte("_ipv")) && userdata.KindOf(data) == userdata.KindCloudConfig {
 			t.Errorf("Read(%q) = %v, but the report %v has no error", data, err, report)
 		}
-		parts, err := cloudconfig.Unpack(data)
+		parts, err := userdata.Unpack(data)
 		if err != nil {
 			return
 		}

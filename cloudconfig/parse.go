@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/yamllimit"
 	"github.com/strakeproject/strake/unit"
 )
@@ -188,8 +189,8 @@ func hostOf(fqdn string) string {
 
 // document returns the root of the first YAML document, or nil if the document is empty.
 func document(data []byte) (*yaml.Node, *Error) {
-	data = trimBOM(data)
-	if kind := KindOf(data); kind != KindCloudConfig {
+	data = userdata.TrimBOM(data)
+	if kind := userdata.KindOf(data); kind != userdata.KindCloudConfig {
 		return nil, kindError(data, kind)
 	}
 	if bytes.IndexByte(data, '\r') >= 0 { // convert CRLF to LF

@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 // The transcripts in testdata/transcripts show the results of Validate and Parse.
@@ -118,23 +119,23 @@ func readConfig(t testing.TB, name string) []byte {
 func TestKindDependsOnTheFirstLine(t *testing.T) {
 	for _, c := range []struct {
 		text string
-		want cloudconfig.Kind
+		want userdata.Kind
 	}{
-		{"", cloudconfig.KindEmpty},
-		{"\n", cloudconfig.KindUnknown},
-		{"#!/bin/sh\n", cloudconfig.KindScript},
-		{"#cloud-config", cloudconfig.KindCloudConfig},
-		{"#cloud-config \t\r\nhostname: a\n", cloudconfig.KindCloudConfig},
-		{"\n#cloud-config\n", cloudconfig.KindUnknown},
-		{"\ufeff#cloud-config\n", cloudconfig.KindCloudConfig},
-		{"#cloud-config v2\n", cloudconfig.KindUnknown},
-		{`{"ignitionVersion": 1}`, cloudconfig.KindIgnition},
-		{`{"ignition": {"version": "2.0.0"}}`, cloudconfig.KindIgnition},
-		{`{"ignition": {"version": 2}}`, cloudconfig.KindUnknown},
-		{`{"hostname": "a"}`, cloudconfig.KindUnknown},
-		{"\x1f\x8b", cloudconfig.KindGzip},
+		{"", userdata.KindEmpty},
+		{"\n", userdata.KindUnknown},
+		{"#!/bin/sh\n", userdata.KindScript},
+		{"#cloud-config", userdata.KindCloudConfig},
+		{"#cloud-config \t\r\nhostname: a\n", userdata.KindCloudConfig},
+		{"\n#cloud-config\n", userdata.KindUnknown},
+		{"\ufeff#cloud-config\n", userdata.KindCloudConfig},
+		{"#cloud-config v2\n", userdata.KindUnknown},
+		{`{"ignitionVersion": 1}`, userdata.KindIgnition},
+		{`{"ignition": {"version": "2.0.0"}}`, userdata.KindIgnition},
+		{`{"ignition": {"version": 2}}`, userdata.KindUnknown},
+		{`{"hostname": "a"}`, userdata.KindUnknown},
+		{"\x1f\x8b", userdata.KindGzip},
 	} {
-		if got := cloudconfig.KindOf([]byte(c.text)); got != c.want {
+		if got := userdata.KindOf([]byte(c.text)); got != c.want {
 			t.Errorf("KindOf(%q) = %q, want %q", c.text, got, c.want)
 		}
 	}
@@ -306,7 +307,7 @@ func TestPackedUserDataHasLimits(t *testing.T) {
 		{"parts", "more than 1000 parts", []byte("Content-Type: multipart/mixed; boundary=b\n\n" + strings.Repeat("--b\n\n#!\n", 1001) + "--b--\n")},
 		{"cut", "unexpected EOF", compress(t, config)[:20]},
 	} {
-		_, err := cloudconfig.Unpack(c.data)
+		_, err := userdata.Unpack(c.data)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got error %v, want one that says %q", c.name, err, c.want)
 		}
@@ -323,7 +324,7 @@ func TestGzipBombsAreRefusedWithLittleMemory(t *testing.T) {
 	bomb := compress(t, bytes.Repeat([]byte("#"), 65<<20))
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	_, err := cloudconfig.Unpack(bomb)
+	_, err := userdata.Unpack(bomb)
 	runtime.ReadMemStats(&after)
 	if err == nil {
 		t.Error("a text of 65 MiB is accepted")

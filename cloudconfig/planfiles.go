@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 const (
@@ -279,7 +281,7 @@ var assignment = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([A-Za-z_][A-Za-z0-
 // variable, it replaces the last one and removes the others. It adds missing variables at the
 // end, keeps all other lines, and converts CRLF to LF. It removes a byte order mark.
 func setVariables(text string, env Environment) string {
-	text = string(trimBOM([]byte(text)))
+	text = string(userdata.TrimBOM([]byte(text)))
 	lines := strings.Split(strings.TrimSuffix(strings.ReplaceAll(text, "\r\n", "\n"), "\n"), "\n")
 	if text == "" {
 		lines = nil

@@ -9,6 +9,8 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 // Severity is the severity of an [Entry].
@@ -73,7 +75,7 @@ func (r Report) MarshalJSON() ([]byte, error) {
 // The report has an entry of [SeverityError] for each value that [Read] and [Parse] omit. The only
 // exceptions are values that become invalid when addresses are substituted.
 func Validate(data []byte) Report {
-	parts, err := Unpack(data)
+	parts, err := unpack(data)
 	if e, ok := errors.AsType[*Error](err); ok {
 		return Report{{Severity: SeverityError, Line: e.Line, Column: e.Column, Message: e.Reason}}
 	}
@@ -81,8 +83,8 @@ func Validate(data []byte) Report {
 	for _, p := range parts {
 		var entries Report
 		switch p.Kind {
-		case KindEmpty, KindScript:
-		case KindUnknown:
+		case userdata.KindEmpty, userdata.KindScript:
+		case userdata.KindUnknown:
 			entries = Report{{Severity: SeverityError, Line: 1, Message: unknownKind}}
 			if hasCarriageReturns([]byte(p.Text)) {
 				entries[0].Message = wrongLineEnds
@@ -91,7 +93,7 @@ func Validate(data []byte) Report {
 			entries = decode([]byte(p.Text)).report()
 		}
 		for _, entry := range entries {
-			report = append(report, p.locateEntry(entry))
+			report = append(report, locateEntry(p, entry))
 		}
 	}
 	return report

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
@@ -111,7 +112,7 @@ func (v fsView) look(name string) (entry, error) {
 	switch info.Mode().Type() {
 	case 0:
 		e.kind = regular
-		if e.large = info.Size() > maxDecoded; e.large {
+		if e.large = info.Size() > userdata.MaxDecoded; e.large {
 			return e, nil
 		}
 		content, err := fs.ReadFile(v.root, at)

@@ -10,6 +10,8 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 // Each of the following functions returns a target, which stores a value in a variable. A text
@@ -242,7 +244,7 @@ func readScalar(n *yaml.Node) (scalar, error) {
 	s := scalar{text: n.Value}
 	switch n.ShortTag() {
 	case "!!binary":
-		raw, err := base64.StdEncoding.DecodeString(stripBlanks(n.Value))
+		raw, err := base64.StdEncoding.DecodeString(userdata.StripBlanks(n.Value))
 		s.text = string(raw)
 		return s, err
 	case "!!str":

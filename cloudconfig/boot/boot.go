@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/configdrive"
 	"github.com/strakeproject/strake/cloudconfig/datasource"
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/cloudconfig/network"
 	"github.com/strakeproject/strake/cloudconfig/systemd"
 )
@@ -238,7 +239,7 @@ func (p *program) plan(source datasource.Source, meta *datasource.Metadata, comp
 		Workspace:   p.Workspace,
 		Name:        p.stateName(source),
 		Prune:       p.Prune,
-		Keep:        p.failed || cloudconfig.KindOf(p.data) == cloudconfig.KindEmpty,
+		Keep:        p.failed || userdata.KindOf(p.data) == userdata.KindEmpty,
 	})
 	if err != nil {
 		return nil, nil, err
@@ -254,8 +255,8 @@ func (p *program) isImage() bool { return filepath.Clean(p.Root) != "/" }
 
 // parse parses the user-data. It logs invalid values and omits them.
 func (p *program) parse(addresses cloudconfig.Addresses) *cloudconfig.UserData {
-	kind := cloudconfig.KindOf(p.data)
-	if kind != cloudconfig.KindEmpty {
+	kind := userdata.KindOf(p.data)
+	if kind != userdata.KindEmpty {
 		p.log.Info(fmt.Sprintf("Parsing user-data as %s", kind))
 	} else if !p.failed {
 		p.log.Info("The user-data is empty: applying only the meta-data")
@@ -263,7 +264,7 @@ func (p *program) parse(addresses cloudconfig.Addresses) *cloudconfig.UserData {
 	user, err := cloudconfig.Read(p.data, addresses)
 	if err != nil {
 		text := fmt.Sprintf("Failed to parse user-data: %v", err)
-		if _, unpackErr := cloudconfig.Unpack(p.data); unpackErr != nil && kind == cloudconfig.KindGzip {
+		if _, unpackErr := userdata.Unpack(p.data); unpackErr != nil && kind == userdata.KindGzip {
 			text = fmt.Sprintf("Failed decompressing user-data from datasource: %v. Continuing...", err)
 			p.log.Error(text)
 		} else if p.ParseFailed != nil {

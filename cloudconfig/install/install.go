@@ -30,6 +30,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/release"
 )
@@ -205,10 +206,10 @@ func newInstaller(cfg Config) (*installer, error) {
 // key can lock the owner out.
 func (in *installer) validateUserData() error {
 	invalid := strings.TrimSpace("invalid cloud-config " + in.UserDataName)
-	switch cloudconfig.KindOf(in.UserData) {
-	case cloudconfig.KindEmpty:
+	switch userdata.KindOf(in.UserData) {
+	case userdata.KindEmpty:
 		in.Logger.Warn("no cloud-config: the machine gets no SSH key, unless it has a config drive")
-	case cloudconfig.KindIgnition:
+	case userdata.KindIgnition:
 		return errors.New(invalid + ": Ignition is not supported")
 	}
 	if report := cloudconfig.Validate(in.UserData); len(report) > 0 {

@@ -11,6 +11,7 @@ import (
 	"net/textproto"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 )
 
 //go:embed install.sh
@@ -68,16 +69,16 @@ func (s *Server) diskConfig(m *machine, address, token string) ([]byte, error) {
 	if err != nil || len(m.UserData) == 0 {
 		return text, err
 	}
-	parts, err := cloudconfig.Unpack(m.UserData)
+	parts, err := userdata.Unpack(m.UserData)
 	if err != nil {
 		return nil, err
 	}
 	var out bytes.Buffer
 	message := multipart.NewWriter(&out)
 	fmt.Fprintf(&out, "Content-Type: multipart/mixed; boundary=%s\r\nMIME-Version: 1.0\r\n\r\n", message.Boundary())
-	types := map[cloudconfig.Kind]string{cloudconfig.KindCloudConfig: "text/cloud-config", cloudconfig.KindScript: "text/x-shellscript"}
-	for _, p := range append([]cloudconfig.Part{{Kind: cloudconfig.KindCloudConfig, Text: string(text)}}, parts...) {
-		if p.Kind == cloudconfig.KindEmpty {
+	types := map[userdata.Kind]string{userdata.KindCloudConfig: "text/cloud-config", userdata.KindScript: "text/x-shellscript"}
+	for _, p := range append([]userdata.Part{{Kind: userdata.KindCloudConfig, Text: string(text)}}, parts...) {
+		if p.Kind == userdata.KindEmpty {
 			continue
 		}
 		w, err := message.CreatePart(textproto.MIMEHeader{"Content-Type": {types[p.Kind]}})

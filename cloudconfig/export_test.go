@@ -1,0 +1,3 @@
+package cloudconfig
+
+var Unpack = unpack
