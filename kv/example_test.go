@@ -252,3 +252,38 @@ func Example() {
 	}
 	// Output: blue <nil>
 }
+
+// Tell a refusal of the store by its error.
+func ExampleError() {
+	store := memory.New()
+	defer store.Close()
+	ctx := context.Background()
+
+	_, err := store.Get(ctx, "/names/web", kv.GetOptions{})
+	fmt.Println("free:", errors.Is(err, kv.ErrKeyNotFound))
+	for _, owner := range []string{"node1", "node2"} {
+		_, err := store.Create(ctx, "/names/web", owner, kv.CreateOptions{})
+		fmt.Println(owner, "is too late:", errors.Is(err, kv.ErrKeyExists))
+	}
+	// Output:
+	// free: true
+	// node1 is too late: false
+	// node2 is too late: true
+}
+
+// Stop the work when the lock is lost. Here the holder sees its key removed, as by an operator.
+func ExampleLock_lost() {
+	store := memory.New()
+	defer store.Close()
+
+	opts := kv.LockOptions{Owner: "node1", TTL: 2 * time.Second}
+	err := kv.Lock(context.Background(), store, "/locks/backup", opts, func(ctx context.Context, _ uint64) error {
+		if _, err := store.Delete(ctx, "/locks/backup", kv.DeleteOptions{}); err != nil {
+			return err
+		}
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	fmt.Println("lost:", errors.Is(err, kv.ErrLockLost))
+	// Output: lost: true
+}

@@ -1,6 +1,7 @@
 package raftstore_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -61,4 +62,47 @@ func Example() {
 	// Output:
 	// 40 <nil>
 	// 42 <nil>
+}
+
+// Back up a running member, and start a new cluster from the backup.
+func ExampleNode_Backup() {
+	ctx, dir := context.Background(), must(os.MkdirTemp("", "counter"))
+	defer os.RemoveAll(dir)
+	// Open and Restore close the state machine and the log, so each call needs new ones.
+	config := func(name string) raftstore.Config {
+		count, urls := 0, []string{"http://" + name + ".example:2380"}
+		apply := func(raftstore.Command) []byte { count++; return fmt.Append(nil, count) }
+		save := func(w io.Writer) error { _, err := fmt.Fprint(w, count); return err }
+		load := func(r io.Reader) error { _, err := fmt.Fscan(r, &count); return err }
+		return raftstore.Config{
+			Dir: filepath.Join(dir, name), Name: name, URLs: urls, Initial: []raftstore.InitialMember{{Name: name, URLs: urls}},
+			StateMachine: raftstore.InMemory(apply, save, load),
+			Log:          must(seglog.Open(ctx, seglog.Config{Dir: filepath.Join(dir, name, "log")})),
+			Transport:    httppeer.New(httppeer.Config{}), // a member without peers need not serve it
+		}
+	}
+
+	old := must(raftstore.Open(ctx, config("old")))
+	defer old.Close(ctx)
+	fmt.Println("old:", string(must(old.Propose(ctx, []byte("count")))))
+	var backup bytes.Buffer
+	must(old.Backup(ctx, &backup))
+
+	if err := raftstore.Restore(ctx, &backup, config("new")); err != nil {
+		fmt.Println(err)
+		return
+	}
+	restored := must(raftstore.Open(ctx, config("new")))
+	defer restored.Close(ctx)
+	fmt.Println("new:", string(must(restored.Propose(ctx, []byte("count")))))
+	// Output:
+	// old: 1
+	// new: 2
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

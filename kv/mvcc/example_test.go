@@ -2,8 +2,10 @@ package mvcc_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/strakeproject/strake/kv/mvcc"
 )
@@ -35,4 +37,27 @@ func Example() {
 	// m1 true <nil>
 	// m2 false <nil>
 	// jobs/backup=m1 at revision 2
+}
+
+// A lease ends all its keys at once. A compaction ends their history.
+func ExampleStore_Grant() {
+	ctx := context.Background()
+	store := must(mvcc.OpenLocal(ctx, "", mvcc.Config{}))
+	defer store.Close()
+
+	lease := must(store.Grant(ctx, mvcc.Lease{TTL: time.Minute}))
+	put := must(store.Put(ctx, mvcc.Put{Key: []byte("web/m1"), Value: []byte("10.0.0.1:80"), Lease: lease.ID}))
+	revoked := must(store.Revoke(ctx, lease.ID))
+
+	now := mvcc.Range{Span: mvcc.Prefix("web/")}
+	before := mvcc.Range{Span: mvcc.Prefix("web/"), Revision: put.Revision}
+	fmt.Println("now:", must(store.Range(ctx, now)).Count, "before:", must(store.Range(ctx, before)).Count)
+	if err := store.Compact(ctx, revoked); err != nil {
+		log.Fatal(err)
+	}
+	_, err := store.Range(ctx, before)
+	fmt.Println("compacted:", errors.Is(err, mvcc.ErrCompacted))
+	// Output:
+	// now: 0 before: 1
+	// compacted: true
 }
