@@ -148,12 +148,12 @@ type Agent struct {
 	leases    *leases
 	earlier   *earlierLease
 	ttl       *machineTTL
-	unsteady  atomic.Pointer[time.Time]       // end of the condition KeepsGettingLost
-	returned  chan struct{}                   // capacity 1; has an element if the machine may have been lost
-	asked     chan struct{}                   // capacity 1; has an element if a caller has seen the conditions
-	waiting   atomic.Pointer[[]record.Notice] // see WaitingAlone
-	joined    chan struct{}                   // closed when registration is set
-	done      chan struct{}                   // closed when Run has returned
+	unsteady  atomic.Pointer[time.Time]        // end of the condition KeepsGettingLost
+	returned  chan struct{}                    // capacity 1; has an element if the machine may have been lost
+	asked     chan struct{}                    // capacity 1; has an element if a caller has seen the conditions
+	waiting   atomic.Pointer[[]record.Finding] // see WaitingAlone
+	joined    chan struct{}                    // closed when registration is set
+	done      chan struct{}                    // closed when Run has returned
 
 	mu           sync.Mutex
 	cancel       context.CancelFunc        // ends Run; nil before Run

@@ -42,7 +42,7 @@ func (a *Agent) RunAlone(ctx context.Context) {
 
 // WaitingAlone names the units that RunAlone does not start, because their data is not as recorded. No state in
 // the store tells that.
-func (a *Agent) WaitingAlone() []record.Notice {
+func (a *Agent) WaitingAlone() []record.Finding {
 	if all := a.waiting.Load(); all != nil {
 		return *all
 	}

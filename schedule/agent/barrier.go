@@ -40,5 +40,5 @@ func checkBarrier(c *candidate) decision {
 	if c.unit.barrier == "" || c.op != start || !c.isDue {
 		return decision{}
 	}
-	return decision{outcome: mustRefuse, finding: record.Notice{Code: code.UnitUnconfined, Text: c.unit.barrier}}
+	return decision{outcome: mustRefuse, finding: record.Finding{Code: code.UnitUnconfined, Text: c.unit.barrier}}
 }

@@ -87,7 +87,7 @@ type decision struct {
 	outcome outcome
 	// finding is the reason. With Problem, its Text becomes the error of the unit. The short waits of a
 	// normal start have no Code, and are not published: each would cost a write.
-	finding record.Notice
+	finding record.Finding
 	fault   record.DataFault // for Run.Data
 	step    step
 	// stopsTriggers keeps the timers, sockets and paths of the unit stopped. They would fail without it.
@@ -97,11 +97,11 @@ type decision struct {
 func waitQuietly(text string) decision { return waitFor("", text) }
 
 func waitFor(code record.FindingCode, text string) decision {
-	return decision{outcome: mustWait, finding: record.Notice{Code: code, Text: text}}
+	return decision{outcome: mustWait, finding: record.Finding{Code: code, Text: text}}
 }
 
 func refuse(code record.FindingCode, text string) decision {
-	return decision{outcome: mustRefuse, finding: record.Notice{Code: code, Text: text, Problem: true}}
+	return decision{outcome: mustRefuse, finding: record.Finding{Code: code, Text: text, Problem: true}}
 }
 
 func (d decision) holds() bool { return d.outcome != mayGo }

@@ -213,11 +213,11 @@ func checkData(c *candidate) decision {
 }
 
 // dataNotices describes the faults for a machine without a quorum, where no command can accept them.
-func (r *reconciler) dataNotices() (all []record.Notice) {
+func (r *reconciler) dataNotices() (all []record.Finding) {
 	for _, name := range slices.Sorted(maps.Keys(r.decisions)) {
 		d := r.decisions[name].first(func(d decision) bool { return d.fault.Volume != "" })
 		if d.holds() {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    d.finding.Code,
 				Subject: d.finding.Subject,
 				Text:    name + " waits for its data: " + d.finding.Text,

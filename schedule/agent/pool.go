@@ -299,7 +299,7 @@ func checkPool(c *candidate) (d decision) {
 	lacksGuard := c.unit.Options.AtMostOnce == 0 && unit.Name(c.unit.Name).RunsProcesses()
 	switch {
 	case p.isDisturbed && c.isLoaded():
-		d = decision{outcome: mustUnload, finding: record.Notice{Text: copying}}
+		d = decision{outcome: mustUnload, finding: record.Finding{Text: copying}}
 	case p.isCopying && !c.isLoaded():
 		d = waitFor(code.UnitCopying, copying)
 	case !c.isDue, c.op != load:

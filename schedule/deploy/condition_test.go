@@ -68,7 +68,7 @@ func TestAUnitThatFailsLeavesAnUnfitMachineSoonAndForAFitOne(t *testing.T) {
 func TestAMachineThatKeepsGettingLostGetsNoUnitsForAWhile(t *testing.T) {
 	for _, fault := range []string{"power", "link"} {
 		simulate(t, func(w *world) {
-			warnings := func() (all []record.Notice) {
+			warnings := func() (all []record.Finding) {
 				machines, err := w.reg.Machines(w.Context())
 				w.ok(err)
 				for _, m := range machines {

@@ -397,7 +397,7 @@ func (f *Fleet) SetTimers(ttl, interval time.Duration) {
 }
 
 // WaitingAlone is [agent.Agent.WaitingAlone].
-func (f *Fleet) WaitingAlone() []record.Notice { return f.agent.WaitingAlone() }
+func (f *Fleet) WaitingAlone() []record.Finding { return f.agent.WaitingAlone() }
 
 // ActiveUnits is [agent.Agent.ActiveUnits].
 func (f *Fleet) ActiveUnits(ctx context.Context) ([]record.Unit, error) {

@@ -214,9 +214,9 @@ func (c *Client) checkOriginal(ctx context.Context) error {
 }
 
 // addressProblem explains a host without its address.
-func (s Status) addressProblem() record.Notice {
+func (s Status) addressProblem() record.Finding {
 	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Machine == s.self && m.Err == nil }) {
-		return record.Notice{
+		return record.Finding{
 			Code:    code.MachineCloned,
 			Text:    fmt.Sprintf("this host is a copy of %s, which runs at %s, so it starts nothing", s.self.Name, s.self.Addr),
 			Advice:  "To make it a machine of its own, run \"strake leave --force\" here, which leaves " + s.self.Name + " alone.\n  Then give it a new /etc/machine-id and host name, and join.",
@@ -227,7 +227,7 @@ func (s Status) addressProblem() record.Notice {
 	if len(s.Machines) == 1 {
 		otherwise = "To use the new address, which restarts all units:\n  " + restoreCommands
 	}
-	return record.Notice{
+	return record.Finding{
 		Code:    code.MachineNoAddress,
 		Text:    errAddressGone(s.self, s.localAddr).Error(),
 		Advice:  "Give it this address again, as a static address or a DHCP reservation; until then it starts nothing. " + otherwise,

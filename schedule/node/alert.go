@@ -140,7 +140,7 @@ func (n *Node) newAlerter() *alert.Watcher {
 }
 
 // alertWarnings warns if a cluster has something to lose, and its problems would reach no person.
-func (s Status) alertWarnings() []record.Notice {
+func (s Status) alertWarnings() []record.Finding {
 	hasReceiver := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Alerts != nil })
 	if s.alerts != nil {
 		hasReceiver = s.alerts.HasReceiver()
@@ -152,7 +152,7 @@ func (s Status) alertWarnings() []record.Notice {
 	if hasReceiver || !canSet || !needsReceiver {
 		return nil
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code:   code.AlertsOff,
 		Text:   "alerts have no receiver, so you get no message when something breaks",
 		Advice: "Run: strake alerts --url WEBHOOK, or see strake alerts --help",

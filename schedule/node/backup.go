@@ -207,7 +207,7 @@ func (n *Node) tryRepository(ctx context.Context) error {
 	return nil
 }
 
-func (n *Node) repositoryWarnings() []record.Notice {
+func (n *Node) repositoryWarnings() []record.Finding {
 	check := n.reach.Load()
 	if check == nil || check.err == nil {
 		return nil
@@ -215,7 +215,7 @@ func (n *Node) repositoryWarnings() []record.Notice {
 	name := n.id.Self().Name
 	text := fmt.Sprintf("%s does not reach the repository, so it can make no backup and no restore: %v", name, check.err)
 	advice := "Give it restic, and the SSH key or the mount that the other machines have. It tries again within five minutes."
-	return []record.Notice{machineWarning(code.BackupUnreachable, name, text, advice)}
+	return []record.Finding{machineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
 func (n *Node) poolConfig() *fleet.PoolConfig {

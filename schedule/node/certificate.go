@@ -27,15 +27,15 @@ func (n *Node) serverTLS() *tls.Config {
 	return c
 }
 
-func (n *Node) certificateWarnings() []record.Notice {
+func (n *Node) certificateWarnings() []record.Finding {
 	if n.cfg.PageCertificate == "" {
 		return nil
 	}
 	name := n.id.Self().Name
-	warn := func(fault string) []record.Notice {
+	warn := func(fault string) []record.Finding {
 		text := "the certificate of the web page on " + name + " " + fault
 		advice := "Replace " + n.cfg.PageCertificate + " and its key. That needs no restart."
-		return []record.Notice{machineWarning(code.PageCertificate, name, text, advice)}
+		return []record.Finding{machineWarning(code.PageCertificate, name, text, advice)}
 	}
 	switch own, err := tls.LoadX509KeyPair(n.cfg.PageCertificate, n.cfg.PageKey); {
 	case err != nil:

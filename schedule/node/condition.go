@@ -55,7 +55,7 @@ func (n *Node) lookAtDisks(ctx context.Context) error {
 }
 
 // judgeDisks returns the conditions that follow from the disks, and the warnings. It names each disk once.
-func (n *Node) judgeDisks() (conditions record.Conditions, warnings []record.Notice) {
+func (n *Node) judgeDisks() (conditions record.Conditions, warnings []record.Finding) {
 	conditions, seen := record.Conditions{}, map[string]bool{}
 	all := n.ownDisks.Load()
 	if all == nil {
@@ -66,7 +66,7 @@ func (n *Node) judgeDisks() (conditions record.Conditions, warnings []record.Not
 		key := fmt.Sprint(s.Device, s.Fault)
 		warn := func(kind record.FindingCode, fault, advice string) {
 			name := n.id.Self().Name
-			warnings = append(warnings, record.Notice{
+			warnings = append(warnings, record.Finding{
 				Code:    kind,
 				Subject: d.path,
 				Machine: name,

@@ -63,7 +63,7 @@ func (n *Node) recordDamage(ctx context.Context) error {
 }
 
 // damageWarnings lasts until the user deletes the old data, or for damageNotice.
-func (n *Node) damageWarnings() []record.Notice {
+func (n *Node) damageWarnings() []record.Finding {
 	d, found := n.recentDamage()
 	if !found || d.Kept == "" {
 		return nil
@@ -75,22 +75,22 @@ func (n *Node) damageWarnings() []record.Notice {
 	advice := "Check the disk of " + name + ". Then delete the old data there: rm -r " + d.Kept
 	if len(d.Losses) > 0 {
 		advice = "Apply your applications and set their secrets again, or restore a backup. " + advice
-		return []record.Notice{machineWarning(code.StoreSalvaged, name, describeDamage(name, d), advice)}
+		return []record.Finding{machineWarning(code.StoreSalvaged, name, describeDamage(name, d), advice)}
 	}
-	return []record.Notice{machineWarning(code.StoreReplaced, name, describeDamage(name, d), advice)}
+	return []record.Finding{machineWarning(code.StoreReplaced, name, describeDamage(name, d), advice)}
 }
 
 func (m MachineStatus) isDamaged() bool { return m.StoreDamage != "" }
 
 // explainsFailure reports whether damageProblems has the cause of a finding that the store fails on a machine.
-func (s Status) explainsFailure(m MachineStatus, n record.Notice) bool {
+func (s Status) explainsFailure(m MachineStatus, n record.Finding) bool {
 	hasEndedQuorum := s.StoreErr != nil && slices.ContainsFunc(s.Machines, MachineStatus.isDamaged)
 	isAboutStore := n.Code == code.PartFailed && n.Subject == string(partStore)
 	return isAboutStore && (m.isDamaged() || hasEndedQuorum)
 }
 
 // damageProblems returns what is wrong with the data of the member on a machine.
-func (s Status) damageProblems(m MachineStatus) (all []record.Notice) {
+func (s Status) damageProblems(m MachineStatus) (all []record.Finding) {
 	if m.isDamaged() {
 		advice := "Strake replaces this member by itself while the other members answer, and keeps the old data. Check the disk of " + m.Name + "."
 		if s.StoreErr != nil {
@@ -107,7 +107,7 @@ func (s Status) damageProblems(m MachineStatus) (all []record.Notice) {
 }
 
 // disputeProblems returns one problem for all members that differ from another one.
-func (s Status) disputeProblems() []record.Notice {
+func (s Status) disputeProblems() []record.Finding {
 	var names []string
 	for _, m := range s.Machines {
 		if m.Integrity.Disputed {
@@ -117,7 +117,7 @@ func (s Status) disputeProblems() []record.Notice {
 	if len(names) == 0 || slices.ContainsFunc(s.Machines, MachineStatus.isDamaged) { // the majority has just decided
 		return nil
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code: code.StoreDiffers,
 		Text: "the members of the store have different data, and no majority agrees; seen by " + strings.Join(names, ", "),
 		Advice: "Bring back the members that are down. If all are up, choose a member whose data you give up. On its machine, stop strake, " +

@@ -83,12 +83,12 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, members *pe
 }
 
 // rootCause returns the one problem of this machine that explains all others, or nil.
-func (s Status) rootCause() []record.Notice {
+func (s Status) rootCause() []record.Finding {
 	switch {
 	case s.addressGone:
-		return []record.Notice{s.addressProblem()}
+		return []record.Finding{s.addressProblem()}
 	case slices.ContainsFunc(s.Machines, s.showsRemoval):
-		return []record.Notice{{
+		return []record.Finding{{
 			Code:    code.MachineRemoved,
 			Text:    cluster.ErrRemoved.Error(),
 			Advice:  "Its units may also run elsewhere. To stop them, run: strake leave --force",
@@ -107,13 +107,13 @@ func (s Status) showsRemoval(m MachineStatus) bool {
 }
 
 // reachProblems explains why this machine does not reach another one, or its own daemon.
-func (s Status) reachProblems(m MachineStatus) []record.Notice {
+func (s Status) reachProblems(m MachineStatus) []record.Finding {
 	advice := "Check its power, its network, its firewall, its address and \"systemctl status strake\"."
 	switch {
 	case m.portErr != nil:
 		text := fmt.Sprintf("%s cannot serve as a member of the store: %v", m.Name, m.portErr)
 		advice = "Open TCP ports 2379 and 2380 between all machines, and stop other programs that use them."
-		return []record.Notice{machineProblem(code.MemberBlocked, m.Name, text, advice)}
+		return []record.Finding{machineProblem(code.MemberBlocked, m.Name, text, advice)}
 	case m.Err == nil:
 		return nil
 	case m.State == "rebooting":
@@ -125,12 +125,12 @@ func (s Status) reachProblems(m MachineStatus) []record.Notice {
 		advice += " If it is lost for ever, run: strake remove " + m.Name
 	}
 	text := fmt.Sprintf("%s does not respond: %v", m.Name, m.Err)
-	return []record.Notice{machineProblem(code.MachineUnreachable, m.Name, text, advice)}
+	return []record.Finding{machineProblem(code.MachineUnreachable, m.Name, text, advice)}
 }
 
 // clockProblems compares each clock with the median. Of two clocks the later one counts as right, because
 // a machine without a battery boots in the past.
-func (s Status) clockProblems() (all []record.Notice) {
+func (s Status) clockProblems() (all []record.Finding) {
 	known := slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Time.IsZero() })
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.clockOffset, b.clockOffset) })
 	for _, m := range known {

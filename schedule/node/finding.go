@@ -27,7 +27,7 @@ type Problem struct {
 // metrics all show it. A cause comes before its effects. Only the data of a silent machine comes before that machine,
 // because its finding tells what happens next.
 func (s *Status) judge(now time.Time) {
-	var causes, effects []record.Notice
+	var causes, effects []record.Finding
 	for _, m := range s.Machines {
 		proxyFails := m.Traffic != nil && m.Traffic.Proxy != ""
 		for _, n := range m.Conditions.Findings(m.Name) {
@@ -42,7 +42,7 @@ func (s *Status) judge(now time.Time) {
 			causes = append(causes, n)
 		}
 	}
-	var ofLostData, ofFleet []record.Notice
+	var ofLostData, ofFleet []record.Finding
 	for _, n := range s.Fleet.Findings() {
 		if n.Code == code.VolumeUnreachable {
 			ofLostData = append(ofLostData, n)
@@ -99,7 +99,7 @@ func (c *Client) Findings(ctx context.Context) ([]api.Finding, error) {
 }
 
 // splitFindings converts findings to the form of a Status or a Report.
-func splitFindings(all []record.Notice) (problems, warnings []Problem) {
+func splitFindings(all []record.Finding) (problems, warnings []Problem) {
 	for _, n := range all {
 		p := Problem{Code: n.Code, Subject: n.Subject, Machine: n.Machine, What: n.Text, Advice: n.Advice}
 		if n.Problem {
@@ -112,9 +112,9 @@ func splitFindings(all []record.Notice) (problems, warnings []Problem) {
 }
 
 // joinFindings is the reverse of splitFindings.
-func joinFindings(problems, warnings []Problem) (all []record.Notice) {
+func joinFindings(problems, warnings []Problem) (all []record.Finding) {
 	for i, p := range slices.Concat(problems, warnings) {
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    p.Code,
 			Subject: p.Subject,
 			Machine: p.Machine,
@@ -131,12 +131,12 @@ func (p Problem) id() code.ID {
 }
 
 // machineWarning returns a warning about the named machine as a whole.
-func machineWarning(kind record.FindingCode, name, text, advice string) record.Notice {
-	return record.Notice{Code: kind, Subject: name, Machine: name, Text: text, Advice: advice}
+func machineWarning(kind record.FindingCode, name, text, advice string) record.Finding {
+	return record.Finding{Code: kind, Subject: name, Machine: name, Text: text, Advice: advice}
 }
 
 // machineProblem is like machineWarning.
-func machineProblem(kind record.FindingCode, name, text, advice string) record.Notice {
+func machineProblem(kind record.FindingCode, name, text, advice string) record.Finding {
 	n := machineWarning(kind, name, text, advice)
 	n.Problem = true
 	return n

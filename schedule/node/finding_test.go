@@ -86,7 +86,7 @@ func TestTheDataOfADeadMachineComesFirst(t *testing.T) {
 		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Err: errors.New("timeout")}},
 		Fleet: status.Overview{Overview: record.Overview{
 			Units:   []record.UnitSummary{{Unit: record.Unit{Name: "db.service"}, Problem: "is down"}},
-			Notices: []record.Notice{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
+			Notices: []record.Finding{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
 		}},
 	}
 	wantFindings(t, s, time.Now(), "Problem: volume rows fails over.*\nProblem: m1 does not respond.*\nProblem: db.service: is down.*\n")

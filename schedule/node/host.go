@@ -87,14 +87,14 @@ var stranger = netip.AddrFrom4([4]byte{198, 51, 100, 1})
 
 // bypassWarnings finds the exposed ports that the firewall of this host seems to close. The kernel forwards their
 // connections, so the rules for the host's own ports do not see them.
-func (n *Node) bypassWarnings() (all []record.Notice) {
+func (n *Node) bypassWarnings() (all []record.Finding) {
 	self := n.id.Self()
 	local := n.cfg.localAddr()
 	neighbor := local.Next() // a host may have no default route
 	for _, s := range n.router.OpenPorts() {
 		err := firewall.Check(firewall.Flow{From: stranger, To: local, Port: s.Port}, firewall.Flow{From: neighbor, To: local, Port: s.Port})
 		if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.ServiceOpen,
 				Subject: s.Frontend.String(),
 				Machine: self.Name,

@@ -40,11 +40,11 @@ func (n *Node) mustLogIn() func(*http.Request) bool {
 }
 
 // storeAccessWarnings names the units that have the store only because their files are older than Store=.
-func (s Status) storeAccessWarnings() (all []record.Notice) {
+func (s Status) storeAccessWarnings() (all []record.Finding) {
 	isOpen := slices.ContainsFunc(s.Fleet.Machines, func(m record.Machine) bool { return m.Facts[record.OpenStoreFact] != "" })
 	for _, u := range s.Fleet.Units {
 		if isOpen && u.Options.Store == unit.StoreUnstated && u.DesiredState != record.Inactive {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.UnitHasStore,
 				Subject: u.Name,
 				Text:    u.Name + " has no option Store, so root in a container on the network of the host can control all machines",

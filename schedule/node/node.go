@@ -63,7 +63,7 @@ type Node struct {
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 
 	// publicDatabases has the warnings of lookAtListeners. It is nil before the first look.
-	publicDatabases atomic.Pointer[[]record.Notice]
+	publicDatabases atomic.Pointer[[]record.Finding]
 
 	keptSockets    dnsSockets    // owned by serveDNS
 	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed

@@ -31,11 +31,11 @@ func (s Status) OSFindings() (problems, warnings []Problem) {
 	return splitFindings(s.judgeOS())
 }
 
-func (s Status) judgeOS() (all []record.Notice) {
+func (s Status) judgeOS() (all []record.Finding) {
 	const log = "On that machine, see: journalctl -u update-engine"
-	names := map[record.Notice][]string{} // machines with the same finding share a line
+	names := map[record.Finding][]string{} // machines with the same finding share a line
 	add := func(kind record.FindingCode, m MachineStatus, text, advice string) {
-		n := record.Notice{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
+		n := record.Finding{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
 		if names[n] == nil {
 			all = append(all, n)
 		}
@@ -61,7 +61,7 @@ func (s Status) judgeOS() (all []record.Notice) {
 	}
 	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
 		if s.OS.Rollouts[channel].Paused {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.OSUpdatesPaused,
 				Subject: channel,
 				Text:    "the updates of the channel " + channel + " are paused",

@@ -75,7 +75,7 @@ func (s Status) outdatedMachines() outdated.Machines {
 	return all
 }
 
-func (s Status) outdatedProblems() (all []record.Notice) {
+func (s Status) outdatedProblems() (all []record.Finding) {
 	for _, m := range s.Machines {
 		if m.isCatchingUp() {
 			text := m.Name + " has not yet reported the current states of its units"

@@ -46,7 +46,7 @@ func (n *Node) addPortFacts(facts map[string]string) {
 }
 
 // publicPortWarnings names the published ports that the Internet reaches.
-func (s Status) publicPortWarnings() (all []record.Notice) {
+func (s Status) publicPortWarnings() (all []record.Finding) {
 	for _, u := range s.Fleet.Units {
 		if u.DesiredState != record.Launched || u.Profile.Ports == nil {
 			continue
@@ -60,7 +60,7 @@ func (s Status) publicPortWarnings() (all []record.Notice) {
 			return traffic.HasPublic([]record.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
 		})
 		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.PortPublic,
 				Subject: u.Name,
 				Text:    fmt.Sprintf("%s publishes %s on the public address %s", u.Name, p, p.Addr),
@@ -92,10 +92,10 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 		}
 		return n.inspectListener(ctx, inodes[at], netip.AddrPortFrom(public, at.Port()))
 	})
-	var all []record.Notice
+	var all []record.Finding
 	for _, u := range units {
 		if p, isPublic := found[u.Name]; isPublic {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.PortPublic,
 				Subject: u.Name,
 				Machine: self.Name,
@@ -109,7 +109,7 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 }
 
 // publicDatabaseWarnings returns the result of the last look. A report must not wait for systemd or Docker.
-func (n *Node) publicDatabaseWarnings() []record.Notice {
+func (n *Node) publicDatabaseWarnings() []record.Finding {
 	if all := n.publicDatabases.Load(); all != nil {
 		return *all
 	}

@@ -124,7 +124,7 @@ func rebootGroups(ctx context.Context, store kv.Store) (all []page.RebootGroup, 
 	return all, err
 }
 
-func (s Status) rebootProblems() []record.Notice {
+func (s Status) rebootProblems() []record.Finding {
 	if s.Halt == nil {
 		return nil
 	}
@@ -137,7 +137,7 @@ func (s Status) rebootProblems() []record.Notice {
 	if !halt.Time.IsZero() {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code:    code.RebootsHalted,
 		Text:    what + ": " + halt.String(),
 		Advice:  cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume"),
@@ -145,7 +145,7 @@ func (s Status) rebootProblems() []record.Notice {
 	}}
 }
 
-func (s Status) rebootWarnings() []record.Notice {
+func (s Status) rebootWarnings() []record.Finding {
 	var names []string
 	for _, m := range s.Machines {
 		if m.NoUpdateSource {
@@ -155,7 +155,7 @@ func (s Status) rebootWarnings() []record.Notice {
 	if names == nil {
 		return nil
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code:   code.RebootNoSource,
 		Text:   "no known program asks for a reboot after an update on " + strings.Join(names, ", "),
 		Advice: "Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",

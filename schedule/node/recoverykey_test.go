@@ -40,7 +40,7 @@ func TestBackupsWaitForTheRecoveryKey(t *testing.T) {
 				r.Paused = false
 			}))
 			notices := must(n.Status(limited(t))).Fleet.Notices
-			if got := slices.ContainsFunc(notices, func(n record.Notice) bool { return n.Code == code.BackupNoKey }); got != want {
+			if got := slices.ContainsFunc(notices, func(n record.Finding) bool { return n.Code == code.BackupNoKey }); got != want {
 				t.Errorf("%s: got %v, want the warning: %v", when, notices, want)
 			}
 		}

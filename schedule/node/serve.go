@@ -105,7 +105,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 }
 
 // ownWarnings returns the warnings that only this machine can find.
-func (n *Node) ownWarnings() []record.Notice {
+func (n *Node) ownWarnings() []record.Finding {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
 	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())

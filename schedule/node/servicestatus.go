@@ -53,7 +53,7 @@ type ServiceStatus struct {
 	// Certificate is set for a Host.
 	Certificate *ingress.Certificate
 
-	problems, warnings []record.Notice
+	problems, warnings []record.Finding
 	isHeld             bool
 }
 
@@ -116,7 +116,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 }
 
 // judgeServices completes s.Services with the reports of the machines, and returns all findings.
-func (s Status) judgeServices(now time.Time) (all []record.Notice) {
+func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 	faults := s.wayFaults()
 	for i := range s.Services {
 		service := &s.Services[i]
@@ -157,16 +157,16 @@ func (s Status) judgeServices(now time.Time) (all []record.Notice) {
 }
 
 func (s *ServiceStatus) fail(kind record.FindingCode, text, advice string) {
-	s.problems = append(s.problems, record.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
+	s.problems = append(s.problems, record.Finding{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
 }
 
 // failName is like fail, for a problem that all paths of a name share.
 func (s *ServiceStatus) failName(kind record.FindingCode, text, advice string) {
-	s.problems = append(s.problems, record.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice, Problem: true})
+	s.problems = append(s.problems, record.Finding{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice, Problem: true})
 }
 
 func (s *ServiceStatus) warn(kind record.FindingCode, text, advice string) {
-	s.warnings = append(s.warnings, record.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice})
+	s.warnings = append(s.warnings, record.Finding{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice})
 }
 
 func (s *ServiceStatus) nameURL() string { return unit.Frontend{Host: s.Host}.String() }
@@ -186,7 +186,7 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 			service.fail(code.ServiceNoBackend, text, "See: fleetctl list-units")
 			return
 		case reason != "":
-			service.problems = append(service.problems, record.Notice{
+			service.problems = append(service.problems, record.Finding{
 				Code:    code.ServiceFailed,
 				Subject: service.String(),
 				Machine: m.Name,
@@ -222,7 +222,7 @@ func (s Status) judgeAddress(service *ServiceStatus) {
 		}
 	}
 	fail := func(kind record.FindingCode, text, advice string) {
-		service.problems = append(service.problems, record.Notice{Code: kind, Subject: addr.String(), Text: text, Advice: advice, Problem: true})
+		service.problems = append(service.problems, record.Finding{Code: kind, Subject: addr.String(), Text: text, Advice: advice, Problem: true})
 	}
 	switch {
 	case len(service.Holders) > 1:
@@ -280,10 +280,10 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 }
 
 // leaseWarnings warns if the loss of any machine stops the units with AtMostOnce=.
-func (s Status) leaseWarnings() (all []record.Notice) {
+func (s Status) leaseWarnings() (all []record.Finding) {
 	for _, u := range s.Fleet.Units {
 		if u.Options.AtMostOnce > 0 && u.DesiredState == record.Launched && len(s.Machines) > 1 && len(s.Store.Members) < 3 {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.LeaseFragile,
 				Subject: u.Name,
 				Text:    u.Name + " has AtMostOnce=, so it stops when the store loses a member",

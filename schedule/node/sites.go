@@ -83,7 +83,7 @@ type reportWithSites struct {
 // Answers reports whether clients get answers: the service has a backend, and no problem except of its certificate.
 func (s ServiceStatus) Answers() bool {
 	ofCertificate := []record.FindingCode{code.CertificateMissing, code.CertificateInvalid, code.CertificateRefused, code.CertificateEnds}
-	isFault := func(n record.Notice) bool { return !slices.Contains(ofCertificate, n.Code) }
+	isFault := func(n record.Finding) bool { return !slices.Contains(ofCertificate, n.Code) }
 	hasTarget := s.Backends != nil || s.Redirect != "" || s.isHeld
 	return hasTarget && !slices.ContainsFunc(s.problems, isFault)
 }
@@ -143,7 +143,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 
 // noteStart adds the notice for a site that is not known to answer or to fail. A deploy waits for its end.
 func (s *ServiceStatus) noteStart() {
-	s.warnings = append(s.warnings, record.Notice{
+	s.warnings = append(s.warnings, record.Finding{
 		Code:    code.SiteStarting,
 		Subject: s.String(),
 		Text:    s.String() + " has not answered yet",
@@ -234,7 +234,7 @@ func (s Status) shouldServe(w sitecheck.Way) bool {
 // judgeWays adds the problems of the ways to a site. All sites share those that do not depend on the name.
 func (s Status) judgeWays(service *ServiceStatus, faults []wayFault) {
 	for _, f := range faults {
-		n := record.Notice{Code: code.SiteUnreachable, Subject: f.Addr.String(), Problem: true}
+		n := record.Finding{Code: code.SiteUnreachable, Subject: f.Addr.String(), Problem: true}
 		way := "the floating address " + f.Addr.String()
 		if f.Machine != "" {
 			n.Machine = s.Fleet.MachineName(f.Machine)

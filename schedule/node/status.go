@@ -232,7 +232,7 @@ func (s Status) role(m MachineStatus) string {
 	return "member"
 }
 
-func (s Status) machineProblems() (all []record.Notice) {
+func (s Status) machineProblems() (all []record.Finding) {
 	if s.StoreErr != nil {
 		all = append(all, s.storeProblem())
 	}
@@ -245,17 +245,17 @@ func (s Status) machineProblems() (all []record.Notice) {
 			text := fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current)
 			all = append(all, machineProblem(code.VersionTooOld, m.Name, text, "Run: strake upgrade --only "+m.Name))
 		}
-		isExplained := func(n record.Notice) bool { return s.explainsFailure(m, n) }
+		isExplained := func(n record.Finding) bool { return s.explainsFailure(m, n) }
 		all = append(all, slices.DeleteFunc(m.failures(), isExplained)...)
 	}
 	return append(all, s.outdatedProblems()...)
 }
 
 // storeProblem advises a recovery only if no machine in reach has a quorum, and some machine is silent.
-func (s Status) storeProblem() record.Notice {
+func (s Status) storeProblem() record.Finding {
 	for _, m := range s.Machines {
 		if m.Err == nil && m.Failures[partStore] == "" {
-			return record.Notice{
+			return record.Finding{
 				Code:    code.StoreUnreachable,
 				Text:    fmt.Sprintf("%s reaches the store, but this command does not: %v", m.Name, s.StoreErr),
 				Advice:  "Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
@@ -270,7 +270,7 @@ func (s Status) storeProblem() record.Notice {
 	case slices.ContainsFunc(s.Machines, MachineStatus.isDamaged):
 		advice = "Too few members have good data. To go on with the best data that is left, run: strake recover"
 	}
-	return record.Notice{
+	return record.Finding{
 		Code:    code.NoQuorum,
 		Text:    "this machine reaches no quorum of the store, so only units that are bound to it can start here",
 		Advice:  advice,
@@ -284,7 +284,7 @@ func (m MachineStatus) Problems() (all []Problem) {
 	return all
 }
 
-func (m MachineStatus) failures() (all []record.Notice) {
+func (m MachineStatus) failures() (all []record.Finding) {
 	advice := map[Part]string{}
 	for _, p := range new(Config).parts() {
 		advice[p.name] = p.advice
@@ -294,7 +294,7 @@ func (m MachineStatus) failures() (all []record.Notice) {
 		if p == partFirewall || p == partPacketSize {
 			reason, advice[p], _ = strings.Cut(reason, "\n")
 		}
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    code.PartFailed,
 			Subject: string(p),
 			Machine: m.Name,
@@ -310,7 +310,7 @@ func (m MachineStatus) failures() (all []record.Notice) {
 	return all
 }
 
-func (s Status) upgradeWarnings() (all []record.Notice) {
+func (s Status) upgradeWarnings() (all []record.Finding) {
 	for _, m := range s.Machines {
 		if m.RolledBack != "" && !m.Switching {
 			text := fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack)

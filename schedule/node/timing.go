@@ -178,7 +178,7 @@ func (n *Node) followTiming(ctx context.Context) error {
 }
 
 // timingWarnings names what is too short for a raised timing.
-func (s Status) timingWarnings() (all []record.Notice) {
+func (s Status) timingWarnings() (all []record.Finding) {
 	if s.Timing <= DefaultTiming {
 		return nil
 	}
@@ -197,7 +197,7 @@ func (s Status) timingWarnings() (all []record.Notice) {
 	shortestLease := (3*want.ElectionTimeout + 8*time.Second + time.Second - 1).Truncate(time.Second)
 	for _, u := range s.Fleet.Units {
 		if lease := u.Options.AtMostOnce; lease > 0 && lease < shortestLease && u.DesiredState == record.Launched {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.LeaseTooShort,
 				Subject: u.Name,
 				Text:    fmt.Sprintf("%s has a lease of %v, so an election in the store can stop it at the timing of %v", u.Name, lease, s.Timing),

@@ -41,10 +41,10 @@ func (c Condition) describe() (_ FindingCode, advice string) {
 }
 
 // Findings returns a finding for each condition of the named machine.
-func (c Conditions) Findings(machine string) (all []Notice) {
+func (c Conditions) Findings(machine string) (all []Finding) {
 	for _, condition := range slices.Sorted(maps.Keys(c)) {
 		kind, advice := condition.describe()
-		all = append(all, Notice{
+		all = append(all, Finding{
 			Code:    kind,
 			Subject: machine,
 			Machine: machine,

@@ -1,7 +1,7 @@
 package record
 
-// Notice is a finding: something is wrong, or will be at a known time. Code, Subject and Machine identify it.
-type Notice struct {
+// Finding is a finding: something is wrong, or will be at a known time. Code, Subject and Machine identify it.
+type Finding struct {
 	// Text and Advice are for people. Their wording may change with each version.
 	Text, Advice string
 	// Problem is false for a warning.

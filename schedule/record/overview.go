@@ -9,7 +9,7 @@ import (
 type Overview struct {
 	Machines []Machine     // sorted by ID
 	Units    []UnitSummary // sorted by name, without templates
-	Notices  []Notice      // the findings that do not show in the verdict on a unit
+	Notices  []Finding     // the findings that do not show in the verdict on a unit
 	Services []Service
 	// States are all published states, also of destroyed units, sorted by unit and machine.
 	States []UnitState

@@ -222,7 +222,7 @@ func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal 
 		Timeline:       s.timeline(func(name string) bool { return slices.Contains(a.Units, name) }, loggedIn),
 	}
 	for _, f := range a.Findings {
-		n := record.Notice{Code: f.Code, Subject: f.Subject, Machine: f.Machine, Text: f.Text, Advice: f.Advice, Problem: f.Problem}
+		n := record.Finding{Code: f.Code, Subject: f.Subject, Machine: f.Machine, Text: f.Text, Advice: f.Advice, Problem: f.Problem}
 		v.Notices = append(v.Notices, s.findingOf(n, loggedIn))
 	}
 	var rows []unitRow

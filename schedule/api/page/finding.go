@@ -12,7 +12,7 @@ import (
 
 // finding is a problem or a warning. Unit is set if a link to it stands before the text.
 type finding struct {
-	record.Notice
+	record.Finding
 	Unit string
 }
 
@@ -27,9 +27,9 @@ func (f finding) Label() string {
 	return "Warning"
 }
 
-func (s *snapshot) findingOf(n record.Notice, loggedIn bool) finding {
+func (s *snapshot) findingOf(n record.Finding, loggedIn bool) finding {
 	id := code.ID{Code: string(n.Code), Subject: n.Subject}
-	f := finding{Notice: n}
+	f := finding{Finding: n}
 	f.Text, _, _ = strings.Cut(f.Text, "\n") // the log has the rest
 	u := s.unit(id.Subject)
 	if u == nil {

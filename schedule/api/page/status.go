@@ -15,7 +15,7 @@ import (
 // Status is the state of a cluster, in the words that the page shows.
 type Status struct {
 	// Findings are all problems and warnings. The page adds none from Overview.
-	Findings []record.Notice
+	Findings []record.Finding
 	// Machines lists the machines, also if they are down. The page adds each machine that only Overview has.
 	Machines []Machine
 	// StoreErr is set if the store does not answer. The fields below are then empty.
@@ -85,7 +85,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	addDown := func(m record.Machine, isProblem bool) {
 		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
 			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})
-			s.Findings = append(s.Findings, record.Notice{
+			s.Findings = append(s.Findings, record.Finding{
 				Code:    code.MachineUnreachable,
 				Subject: m.Name(),
 				Machine: m.Name(),

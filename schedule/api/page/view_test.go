@@ -59,7 +59,7 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 	cfg.Status = func(ctx context.Context) (s page.Status) {
 		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
 		for _, code := range []record.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
-			s.Findings = append(s.Findings, record.Notice{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
+			s.Findings = append(s.Findings, record.Finding{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
 		}
 		return s
 	}

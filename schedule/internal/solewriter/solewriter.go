@@ -29,7 +29,7 @@ func Volume(u record.Unit, others []record.Unit) string {
 
 // Findings names the sole writers that lack a lease. A plan gives none to an instance of a template, and an upgrade
 // changes no stored unit.
-func Findings(units []record.UnitSummary) (all []record.Notice) {
+func Findings(units []record.UnitSummary) (all []record.Finding) {
 	var writers []record.Unit
 	for _, u := range units {
 		if u.Profile.NetworkVolumes != nil && u.DesiredState != record.Inactive && !u.Profile.Compose.OneOff {
@@ -45,7 +45,7 @@ func Findings(units []record.UnitSummary) (all []record.Notice) {
 		if unit.Name(u.Name).Instance() != "" {
 			advice = "Set AtMostOnce=yes. If two copies may write at once, set AtMostOnce=no."
 		}
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    code.LeaseMissing,
 			Subject: u.Name,
 			Text:    u.Name + " writes the network volume " + volume + ", and would run twice if its machine were cut off",

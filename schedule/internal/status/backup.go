@@ -22,7 +22,7 @@ const (
 )
 
 // groupBackupNotices returns the findings about the backups of a group.
-func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) []record.Notice {
+func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) []record.Finding {
 	if l.Repository.IsOn() {
 		return backupNotices(g.Backup, g.Volumes[0].Name, now)
 	}
@@ -33,7 +33,7 @@ func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) [
 	if l.Repository.Address != "" {
 		advice += "\n  Add --env-file PATH if the repository needs a login."
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code:    code.BackupOff,
 		Subject: g.Volumes[0].Name,
 		Text:    "volume " + groupname.Of(g.Volumes) + " gets no backups",
@@ -42,7 +42,7 @@ func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) [
 }
 
 // otherBackupNotices returns the findings about the backups of the store, and about the volumes outside the pool.
-func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
+func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Finding) {
 	if l.Repository.History.Drill {
 		all = append(all, drillNotice(l.Repository.History.Confinement))
 	}
@@ -50,14 +50,14 @@ func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 		return all
 	}
 	if !l.Repository.KeyFetched {
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:   code.BackupNoKey,
 			Text:   "the cluster does not know that you have its recovery key, without which no backup can be restored",
 			Advice: "Run this, and keep the file outside the cluster: strake recovery-key >key",
 		})
 	}
 	if reason := l.Repository.ThinError; reason != "" {
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code: code.BackupThinFailed,
 			Text: "old backups cannot be deleted, so the repository grows: " + reason,
 			Advice: "Let the login delete files, and run: strake backup --now\n  " +
@@ -69,13 +69,13 @@ func otherBackupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 }
 
 // backupNotices returns the findings about the backup of a volume, or of the store if the name is empty.
-func backupNotices(b record.Backup, volume string, now time.Time) (all []record.Notice) {
+func backupNotices(b record.Backup, volume string, now time.Time) (all []record.Finding) {
 	saved := "the store"
 	if volume != "" {
 		saved = "volume " + volume
 	}
 	add := func(kind record.FindingCode, state, reason, cause string) {
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    kind,
 			Subject: volume,
 			Text:    strings.TrimSuffix("the backup of "+saved+" "+state+": "+reason, ": "),
@@ -103,7 +103,7 @@ func backupNotices(b record.Backup, volume string, now time.Time) (all []record.
 	case b.Error != "":
 		add(code.BackupFailed, "fails", b.Error, b.Cause)
 	case b.Tested.IsZero():
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    code.BackupUntested,
 			Subject: volume,
 			Text:    saved + " has no tested backup yet",
@@ -144,12 +144,12 @@ func RelevantRisks(r record.Repository, all []record.Risk) []record.Risk {
 }
 
 // inPlaceNotices returns the findings about the volumes outside the pool, while backups are on.
-func inPlaceNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
+func inPlaceNotices(l *layout.Layout, now time.Time) (all []record.Finding) {
 	for _, v := range l.Volumes() {
 		switch coverage := l.Coverage(v); {
 		case coverage == layout.CoverageUndecided:
 			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
-			all = append(all, record.Notice{Code: code.BackupPartial, Subject: v.Name, Machine: l.MachineName(v.Machine), Text: text, Advice: advice})
+			all = append(all, record.Finding{Code: code.BackupPartial, Subject: v.Name, Machine: l.MachineName(v.Machine), Text: text, Advice: advice})
 		case coverage != layout.CoveredInPlace:
 		case l.IsUp(v.Machine):
 			all = append(all, backupNotices(v.Backup.Backup, v.Name, now)...)
@@ -160,13 +160,13 @@ func inPlaceNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 	return all
 }
 
-func outOfReachNotice(l *layout.Layout, v record.Volume) record.Notice {
+func outOfReachNotice(l *layout.Layout, v record.Volume) record.Finding {
 	host := l.MachineName(v.Machine)
 	next := "It has no backup. To give it up: fleetctl volume forget " + wording.ShellWord(v.Name)
 	if v.Backup.ID != "" {
 		next = fmt.Sprintf("To go on with the backup from %s: fleetctl volume restore %s", wording.Time(v.Backup.Time), wording.ShellWord(v.Name))
 	}
-	return record.Notice{
+	return record.Finding{
 		Code:    code.VolumeUnreachable,
 		Subject: v.Name,
 		Text:    fmt.Sprintf("volume %s gets no backups, because it is out of reach on %s: the machine is down", v.Name, host),
@@ -176,7 +176,7 @@ func outOfReachNotice(l *layout.Layout, v record.Volume) record.Notice {
 }
 
 // drillNotice takes the BackupHistory.Confinement of a drill.
-func drillNotice(c *record.Confinement) record.Notice {
+func drillNotice(c *record.Confinement) record.Finding {
 	reach := "its units reach nothing outside"
 	switch {
 	case c == nil:
@@ -188,7 +188,7 @@ func drillNotice(c *record.Confinement) record.Notice {
 		}
 		reach += " but " + strings.Join(networks, " and ")
 	}
-	return record.Notice{
+	return record.Finding{
 		Code:   code.Drill,
 		Text:   "this cluster is a restore drill: " + reach + "; it holds no floating address, orders no certificate, and sends no alert",
 		Advice: "To end the drill, run on each of its machines: strake leave --force",

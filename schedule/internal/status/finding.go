@@ -13,12 +13,12 @@ import (
 )
 
 // Findings returns the problem of each unit with its next step, and the Notices. Those about copies come first.
-func (o Overview) Findings() (all []record.Notice) {
+func (o Overview) Findings() (all []record.Finding) {
 	first := min(o.causes, len(o.Notices))
 	all = append(all, o.Notices[:first]...)
 	for _, u := range o.Units {
 		if u.Problem != "" {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
 				Subject: u.Name,
 				Text:    u.Name + ": " + u.Problem,
@@ -96,11 +96,11 @@ func unitAdvice(s record.UnitSummary) string {
 }
 
 // stateNotices returns the findings in the state of a unit on the named machine that its verdict does not show.
-func stateNotices(s record.UnitState, machine string) (all []record.Notice) {
+func stateNotices(s record.UnitState, machine string) (all []record.Finding) {
 	about := s.Unit + " on " + machine + ": "
 	if s.State.Warning != "" {
 		kind := cmp.Or(s.State.WarningCode, code.UnitWarning)
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    record.FindingCode(kind),
 			Subject: s.Unit,
 			Machine: machine,
@@ -109,7 +109,7 @@ func stateNotices(s record.UnitState, machine string) (all []record.Notice) {
 		})
 	}
 	if fault := s.Run.Data; fault.Volume != "" && s.State.Load != "error" {
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    code.DataChanged,
 			Subject: s.Unit,
 			Machine: machine,

@@ -15,7 +15,7 @@ import (
 )
 
 // groupNotices returns the findings about copies, kept data and backups.
-func groupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
+func groupNotices(l *layout.Layout, now time.Time) (all []record.Finding) {
 	for _, g := range l.Groups {
 		for _, k := range g.Kept {
 			if k.Update == nil { // such a point ends by itself
@@ -31,9 +31,9 @@ func groupNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 	return slices.Concat(all, futureNotices(l, now), otherBackupNotices(l, now))
 }
 
-func keptNotice(l *layout.Layout, k record.KeptData) record.Notice {
+func keptNotice(l *layout.Layout, k record.KeptData) record.Finding {
 	volume, host := cmp.Or(k.Volumes...), l.MachineName(k.Machine)
-	n := record.Notice{
+	n := record.Finding{
 		Code:    code.DataKept,
 		Subject: k.Name,
 		Text:    fmt.Sprintf("%s keeps unused data as %s: %s, from %s", host, k.Name, strings.Join(k.Volumes, ", "), wording.Time(k.Time)),
@@ -55,8 +55,8 @@ func keptNotice(l *layout.Layout, k record.KeptData) record.Notice {
 }
 
 // unreachableNotice returns the problem of a group whose source is lost. It begins with a fail-over that comes by itself.
-func unreachableNotice(l *layout.Layout, g record.VolumeGroup) record.Notice {
-	n := record.Notice{Code: code.VolumeUnreachable, Subject: g.Volumes[0].Name, Problem: true}
+func unreachableNotice(l *layout.Layout, g record.VolumeGroup) record.Finding {
+	n := record.Finding{Code: code.VolumeUnreachable, Subject: g.Volumes[0].Name, Problem: true}
 	cause := fmt.Sprintf("is out of reach on %s: %s", l.MachineName(g.Machine), cmp.Or(g.Fault, "the machine is down"))
 	failover, obstacle := l.PlanGroupMove(g, record.MoveFailover, "")
 	lastTry := l.LastFailure(failover)
@@ -87,14 +87,14 @@ func adviceDuringRecovery(l *layout.Layout, volume string) string {
 }
 
 // copyNotices returns the findings about the source and the holders of a group.
-func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Notice) {
+func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Finding) {
 	volume := g.Volumes[0].Name
 	source := l.MachineName(g.Machine)
 	if l.CheckUp(g.Machine) != nil || g.Fault != "" {
-		return []record.Notice{unreachableNotice(l, g)}
+		return []record.Finding{unreachableNotice(l, g)}
 	}
 	if g.Stuck != "" {
-		return []record.Notice{{
+		return []record.Finding{{
 			Code:    code.VolumeStuck,
 			Subject: volume,
 			Text:    g.Subject() + " gets no new copies and backups: " + g.Stuck,
@@ -111,7 +111,7 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Notice) {
 		switch {
 		case h.Behind && !h.Filling:
 			text := fmt.Sprintf("the copy of %s on %s is behind: it is from %s: %s", g.Subject(), host, wording.Time(h.Time), cmp.Or(h.Error, "the copying is too slow"))
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.CopyBehind,
 				Subject: volume,
 				Machine: host,
@@ -132,7 +132,7 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Notice) {
 			why = cmp.Or(err, record.Invalidf("a machine is about to begin")).Error()
 		}
 		text := fmt.Sprintf("%s has %d of %d copies: %s", g.Subject(), current+1, g.Copies, cmp.Or(why, "no further machine is up"))
-		all = append(all, record.Notice{Code: code.CopiesMissing, Subject: volume, Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})
+		all = append(all, record.Finding{Code: code.CopiesMissing, Subject: volume, Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})
 	}
 	if current > 0 {
 		g.Fault = "supposed"
@@ -141,7 +141,7 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Notice) {
 			if errors.Is(err, layout.ErrNoRoom) {
 				advice = "If another machine has room, it gets a copy. Otherwise add one, or make room, while " + source + " is up"
 			}
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.VolumeNoFailover,
 				Subject: volume,
 				Text:    g.Subject() + " would find no machine for a fail-over: " + err.Error(),
@@ -191,7 +191,7 @@ func recoveryAdvice(l *layout.Layout, g record.VolumeGroup, obstacle error, last
 }
 
 // futureNotices reports each group, and each volume outside the pool, with a recovery point whose time has not come yet.
-func futureNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
+func futureNotices(l *layout.Layout, now time.Time) (all []record.Finding) {
 	check := func(volume string, points []record.RecoveryPoint, backups ...time.Time) {
 		for _, t := range backups {
 			points = append(points, record.RecoveryPoint{Kind: record.PointBackup, Time: t})
@@ -200,7 +200,7 @@ func futureNotices(l *layout.Layout, now time.Time) (all []record.Notice) {
 		if i < 0 {
 			return
 		}
-		all = append(all, record.Notice{
+		all = append(all, record.Finding{
 			Code:    code.PointInFuture,
 			Subject: volume,
 			Text:    "volume " + volume + " has a recovery point from the future: " + points[i].Describe(l.MachineName),

@@ -16,9 +16,9 @@ import (
 )
 
 // recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
-func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []record.Notice) {
+func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []record.Finding) {
 	warn := func(kind record.FindingCode, advice, format string, args ...any) {
-		all = append(all, record.Notice{Code: kind, Subject: u.Name, Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice})
+		all = append(all, record.Finding{Code: kind, Subject: u.Name, Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice})
 	}
 	journal := "On that machine, see: journalctl -u " + cmp.Or(u.Profile.Service, u.Name)
 	switch m := u.LastMove(record.MoveHeal); {
@@ -59,7 +59,7 @@ func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []re
 
 // outdatedTemplates finds the templates whose instances have all got another file. A client writes the template
 // last, and may have ended before that.
-func outdatedTemplates(l *layout.Layout) (all []record.Notice) {
+func outdatedTemplates(l *layout.Layout) (all []record.Finding) {
 	instances := map[string][]*layout.Member{}
 	for _, m := range l.Sorted {
 		if t := unit.Name(m.Name).Template(); l.Members[t] != nil && t != m.Name && m.DesiredState == record.Launched {
@@ -74,7 +74,7 @@ func outdatedTemplates(l *layout.Layout) (all []record.Notice) {
 		template, _ := unit.NewFile(layout.ContentOf(l.Members[name].File)) // from a valid file
 		first, _ := unit.NewFile(layout.ContentOf(instances[name][0].File))
 		if h := template.Hash(); first.Hash() != h && instances[name][0].Rollout.Old == h {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.TemplateOutdated,
 				Subject: name,
 				Text:    name + " has an older file than its instances, and a new instance would get it",
@@ -87,7 +87,7 @@ func outdatedTemplates(l *layout.Layout) (all []record.Notice) {
 
 // failedRun reports a job that waits for its trigger after a failure. systemd forgets that in a move or a
 // reboot. The verdict stays OK, because they have not broken the job.
-func failedRun(l *layout.Layout, u record.UnitSummary) []record.Notice {
+func failedRun(l *layout.Layout, u record.UnitSummary) []record.Finding {
 	run := u.RunOf(u.Hash)
 	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
 		run = last
@@ -95,7 +95,7 @@ func failedRun(l *layout.Layout, u record.UnitSummary) []record.Notice {
 	if !u.Profile.Job || u.Verdict.Kind != record.Waiting || run.IsOpen() || slices.Contains([]string{"", record.JobSucceeded, record.JobReleased, "exec-condition"}, run.Result) {
 		return nil
 	}
-	return []record.Notice{{
+	return []record.Finding{{
 		Code:    code.JobFailed,
 		Subject: u.Name,
 		Text:    fmt.Sprintf("the last run of %s has failed on %s (%s)", u.Name, l.MachineName(run.Machine), run.Result),

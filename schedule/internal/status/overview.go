@@ -70,7 +70,7 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 			o.Notices = append(o.Notices, stateNotices(state, o.MachineName(state.Machine))...)
 		}
 		if s.NoStandby = l.WhyNoStandby(m); s.NoStandby != "" {
-			o.Notices = append(o.Notices, record.Notice{
+			o.Notices = append(o.Notices, record.Finding{
 				Code:    code.UnitNoStandby,
 				Subject: m.Name,
 				Text:    m.Name + ": no second machine can take it: " + s.NoStandby,
@@ -84,9 +84,9 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 	return o
 }
 
-func layoutNotices(l *layout.Layout) (all []record.Notice) {
+func layoutNotices(l *layout.Layout) (all []record.Finding) {
 	for _, t := range l.Ties {
-		n := record.Notice{
+		n := record.Finding{
 			Code:    code.TieBroken,
 			Subject: t.Unit + " " + t.Other,
 			Text:    t.String(),
@@ -125,7 +125,7 @@ func layoutNotices(l *layout.Layout) (all []record.Notice) {
 			}
 		}
 		if slices.Sort(hosts); len(hosts) > 1 {
-			all = append(all, record.Notice{
+			all = append(all, record.Finding{
 				Code:    code.VolumeSplit,
 				Subject: name,
 				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),

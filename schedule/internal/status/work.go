@@ -90,7 +90,7 @@ func (o *Overview) excuseWork(now time.Time) {
 			whose = fmt.Sprintf("the %s of %s", w.name, w.unit)
 		}
 		o.Units[i].Problem = ""
-		o.Notices = append(o.Notices, record.Notice{
+		o.Notices = append(o.Notices, record.Finding{
 			Code:    code.UnitChanging,
 			Subject: u.Name,
 			Text:    fmt.Sprintf("%s: %s is running; the unit %s", u.Name, whose, cmp.Or(u.Verdict.Reason, "is "+string(u.Verdict.Kind))),

@@ -132,12 +132,12 @@ func (c *shops) status(ctx context.Context) page.Status {
 		{Frontend: "https://wiki.example.com", Owner: "wiki", Holder: "ingress.service", Certificate: certificate, Backends: []string{"wiki.container on attic:8081"}, OK: true},
 	}
 	if isBroken {
-		s.Findings = append(s.Findings, record.Notice{
+		s.Findings = append(s.Findings, record.Finding{
 			Code: "site-failing", Subject: shopURL, Problem: true,
 			Text: shopURL + " answers nearly all requests with an error", Advice: "See: fleetctl journal web.container",
 		})
 	}
-	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n record.Notice) bool { return n.Code != "copy-behind" })...)
+	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n record.Finding) bool { return n.Code != "copy-behind" })...)
 	view := applications.View{Overview: s.Overview}
 	view.Volumes, _ = c.reg.Volumes(ctx) // it fails only if the browser has left
 	for _, n := range s.Findings {
