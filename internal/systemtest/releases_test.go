@@ -33,7 +33,6 @@ import (
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/snapfile"
-	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/seglog"
@@ -224,7 +223,7 @@ func TestARefusalChangesNoFile(t *testing.T) {
 	for want, change := range map[string]func(dir string){
 		"commands have format 9": appendEntry(9),
 		"has level 99":           appendEntry(3, 99, 0),
-		"has an unknown command": appendEntry(2, 1, 1, byte(tree.OpDropMember+100)),
+		"has an unknown command": appendEntry(2, 1, 1, 110),
 		"the log has format 2":   func(dir string) { ok(t, os.WriteFile(dir+"/log/seglog", []byte("strake seglog 2\n"), 0o600)) },
 	} {
 		for _, name := range []string{"killed", "restarted"} {
@@ -305,7 +304,7 @@ func TestTheStateAndTheBackupOfAMachineOpenWhole(t *testing.T) {
 				id := must(trust.Load(cfg.Dir))
 				if way == "backup" {
 					cfg.Dir = t.TempDir()
-					id = must(cluster.Restore(ctx, cfg, id.Self(), bytes.NewReader(must(os.ReadFile(dir+"/machine-backup"))), id.Secret(), nil))
+					id = must(cluster.Restore(ctx, cfg, id.Self(), bytes.NewReader(must(os.ReadFile(dir+"/machine-backup"))), id.Secret(), cluster.RestoreSteps{}))
 				}
 				node := runMachine(t, cfg, id)
 				await(t, "the current level", func() bool { return node.Member().Level() == kv.MaxLevel })

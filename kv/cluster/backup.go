@@ -41,25 +41,17 @@ func Create(ctx context.Context, cfg Config, self trust.Machine, size int) (*tru
 	})
 }
 
-// Restore is like Create, but the new cluster has the keys of a backup. It needs the
-// [trust.Identity.Secret] of the old cluster. It trusts none of the old machines: they must join again.
-//
-// If rekey is nil, the new cluster keeps the secret. Otherwise it gets a new one, and rekey must encrypt
-// the caller's data in the store again.
-func Restore(ctx context.Context, cfg Config, self trust.Machine, backup io.Reader, secret string, rekey func(store kv.Store, newSecret string) error) (*trust.Identity, error) {
-	return RestoreWith(ctx, cfg, self, backup, secret, RestoreSteps{Rekey: rekey})
-}
-
 // RestoreSteps change a restored store before the new cluster runs for the first time. Both are optional.
 type RestoreSteps struct {
 	// Prepare comes first. The store is still that of the old cluster, see [trust.ReadMachines].
 	Prepare func(kv.Store) error
-	// Rekey is as for [Restore].
+	// Rekey gives the new cluster a new secret. It must encrypt the caller's data in the store again.
 	Rekey func(store kv.Store, newSecret string) error
 }
 
-// RestoreWith is like Restore, with a further step.
-func RestoreWith(ctx context.Context, cfg Config, self trust.Machine, backup io.Reader, secret string, steps RestoreSteps) (*trust.Identity, error) {
+// Restore is like Create, but the new cluster has the keys of a backup. It needs the
+// [trust.Identity.Secret] of the old cluster. It trusts none of the old machines: they must join again.
+func Restore(ctx context.Context, cfg Config, self trust.Machine, backup io.Reader, secret string, steps RestoreSteps) (*trust.Identity, error) {
 	if err := cfg.checkEmpty(); err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ type barrierKey struct{ node *Node }
 // ReadBarrier is like CheckQuorum, and returns a context for many reads. With that context, Status, Level and the
 // Get of Store see all writes that were acknowledged before this call, and may miss later ones. They ask one member,
 // and no quorum. Each read then saves two to four round trips between the members.
-func (n *Node) ReadBarrier(ctx context.Context) (context.Context, error) {
+func (n plumbing) ReadBarrier(ctx context.Context) (context.Context, error) {
 	limited, cancel := context.WithTimeout(ctx, n.scale(quorumTimeout))
 	defer cancel()
 	type attempt struct {
@@ -53,7 +53,7 @@ func (n *Node) ReadBarrier(ctx context.Context) (context.Context, error) {
 	if err != nil {
 		return ctx, err
 	}
-	return context.WithValue(ctx, barrierKey{n}, barrier{c, found[0].members}), n.client.SetEndpoints(endpoints)
+	return context.WithValue(ctx, barrierKey{n.Node}, barrier{c, found[0].members}), n.client.SetEndpoints(endpoints)
 }
 
 // A spare opens warmConnections to a member if its first one has taken slowConnect.

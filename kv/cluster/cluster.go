@@ -42,6 +42,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -90,7 +91,7 @@ type Config struct {
 	Interval time.Duration
 	// ElectionTimeout is how long a member waits for a heartbeat of the leader. The heartbeats, the checks and
 	// the timeouts of requests grow with it. Minimum: [DefaultElectionTimeout]. Default: a sixteenth of
-	// [trust.Identity.Timing], also after a change of the timing.
+	// the timing of the cluster, also after a change of the timing.
 	ElectionTimeout time.Duration
 	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
 	// rises as soon as all machines support it.
@@ -152,6 +153,7 @@ func (c Config) member(self trust.Machine) member.Config {
 // Node is the access of one machine to the store. All methods work without Run, so a command line
 // tool can use a Node beside the daemon. They are safe for concurrent use.
 type Node struct {
+	door
 	cfg       Config
 	id        *trust.Identity
 	client    *client.Client
@@ -166,6 +168,11 @@ type Node struct {
 	lastDamage atomic.Pointer[Damage] // see LastDamage; written by Run
 }
 
+// plumbing has the methods of a Node that only our own packages call.
+type plumbing struct{ *Node }
+
+type door = friend.Door[plumbing]
+
 // New returns a Node. It does no I/O.
 func New(cfg Config, id *trust.Identity) (*Node, error) {
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, 5*time.Minute)
@@ -177,6 +184,7 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 		return nil, fmt.Errorf("%w: the cluster has level %d, this program supports %d", raftstore.ErrLevel, id.Level(), kv.MaxLevel)
 	}
 	n := &Node{cfg: cfg, id: id}
+	n.door = friend.NewDoor(plumbing{n})
 	n.transport = n.newTransport()
 	var err error
 	if n.client, err = client.New(client.Config{Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true}); err != nil {
@@ -230,7 +238,7 @@ func (n *Node) endpoints(first ...trust.Machine) []string {
 	return urls
 }
 
-// Store returns the store. All its reads are linearizable, but see ReadBarrier. It is also a [kv.Leaser].
+// Store returns the store. All its reads are linearizable. It is also a [kv.Leaser].
 func (n *Node) Store() kv.Store { return nearStore{n.client, n} }
 
 // Close closes idle connections.

@@ -277,7 +277,7 @@ func TestABackupNeedsTheSecretOfTheCluster(t *testing.T) {
 			}
 			restore := func(backup, secret string) (*machine, error) {
 				m := newMachine(t, "new")
-				_, err := cluster.Restore(ctx, m.cfg, m.self, strings.NewReader(backup), secret, nil)
+				_, err := cluster.Restore(ctx, m.cfg, m.self, strings.NewReader(backup), secret, cluster.RestoreSteps{})
 				return m, err
 			}
 			if _, err := restore(backup, "guess"); !errors.Is(err, cluster.ErrWrongSecret) {

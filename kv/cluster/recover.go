@@ -73,7 +73,7 @@ const (
 )
 
 // epoch grows with each recovery.
-func (n *Node) epoch() uint64 { return n.id.Version() / versionsPerEpoch }
+func (n *Node) epoch() uint64 { return friend.Of(n.id).Version() / versionsPerEpoch }
 
 // position is the epoch, the term and the index of a member's last log entry. It is zero without data.
 type position [3]uint64
@@ -144,7 +144,7 @@ func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r re
 	asking.Wait()
 	isRevoked := func(m trust.Machine) bool { // while this machine was down
 		return m != n.id.Self() && slices.ContainsFunc(states, func(s machineState) bool {
-			return s.Version > n.id.Version() && !s.Untrusted && !slices.Contains(s.Machines, m)
+			return s.Version > friend.Of(n.id).Version() && !s.Untrusted && !slices.Contains(s.Machines, m)
 		})
 	}
 	var bestDamaged trust.Machine
@@ -159,7 +159,7 @@ func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r re
 			return r, err
 		case s.HasQuorum:
 			return r, fmt.Errorf("%w, which %s reaches", ErrHasQuorum, m.Name)
-		case s.Version > n.id.Version() && slices.ContainsFunc(s.Machines, func(m trust.Machine) bool { return !slices.Contains(machines, m) }):
+		case s.Version > friend.Of(n.id).Version() && slices.ContainsFunc(s.Machines, func(m trust.Machine) bool { return !slices.Contains(machines, m) }):
 			return r, fmt.Errorf("%s has a newer list of machines: start the recovery there", m.Name)
 		case s.Damaged:
 			r.Damaged = append(r.Damaged, m)

@@ -14,6 +14,7 @@ import (
 	"path"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
@@ -61,7 +62,7 @@ func (n *Node) ask(ctx context.Context, m trust.Machine, question string, r reco
 		return s, fmt.Errorf("on %s: %s", m.Name, bytes.TrimSpace(body))
 	case status != http.StatusOK || json.Unmarshal(body, &s) != nil:
 		return s, fmt.Errorf("%s responds with status %d, and not with its state", m.Name, status)
-	case s.Untrusted && s.Version >= n.id.Version():
+	case s.Untrusted && s.Version >= friend.Of(n.id).Version():
 		return s, ErrRemoved
 	case s.Untrusted:
 		return s, fmt.Errorf("%s was down when %s joined, and does not trust it: turn one of them off", m.Name, n.id.Self().Name)
@@ -81,7 +82,7 @@ func (n *Node) RecoveryHandler() http.Handler {
 		}
 	}))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if version := n.id.Version(); r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && n.id.Verify(*r.TLS) != nil {
+		if version := friend.Of(n.id).Version(); r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && n.id.Verify(*r.TLS) != nil {
 			_ = json.NewEncoder(w).Encode(machineState{Version: version, Untrusted: true})
 			return
 		}
@@ -169,7 +170,7 @@ func (c *controller) state() (s machineState, err error) {
 	if err != nil {
 		return s, err
 	}
-	s.Version, s.Machines = c.id.Version(), c.id.Machines()
+	s.Version, s.Machines = friend.Of(c.id).Version(), c.id.Machines()
 	if r != nil && r.LockedOut {
 		return s, ErrRemoved
 	}

@@ -93,7 +93,7 @@ func (n *Node) Member() *member.Member {
 }
 
 // V3 returns the server of the v3 API on that member, or nil. Use it for metrics.
-func (n *Node) V3() *rpc.Server {
+func (n plumbing) V3() *rpc.Server {
 	if local := n.local.Load(); local != nil {
 		return local.v3
 	}

@@ -19,7 +19,9 @@ func (c Config) ElectionTimeoutFor(timing time.Duration) time.Duration {
 	return max(cmp.Or(c.ElectionTimeout, timing/electionsPerTiming), DefaultElectionTimeout)
 }
 
-func (n *Node) electionTimeout() time.Duration { return n.cfg.ElectionTimeoutFor(n.id.Timing()) }
+func (n *Node) electionTimeout() time.Duration {
+	return n.cfg.ElectionTimeoutFor(friend.Of(n.id).Timing())
+}
 
 func (n *Node) scale(d time.Duration) time.Duration {
 	return Config{ElectionTimeout: n.electionTimeout()}.Scale(d)

@@ -95,9 +95,8 @@ type Op uint8
 
 // The operations.
 const (
-	OpSet        = Op(engine.OpSet)
-	OpDelete     = Op(engine.OpDelete)
-	OpDropMember = Op(engine.OpDropMember)
+	OpSet    = Op(engine.OpSet)
+	OpDelete = Op(engine.OpDelete)
 )
 
 // Command is one change of a Tree.

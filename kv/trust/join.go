@@ -251,7 +251,7 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 }
 
 // CheckJoin returns [ErrRefused] if the cluster would not admit a machine with a token. The token stays valid.
-func (id *Identity) CheckJoin(ctx context.Context, store kv.Store, token Token, m Machine) error {
+func (id plumbing) CheckJoin(ctx context.Context, store kv.Store, token Token, m Machine) error {
 	return id.update(ctx, store, func(l *list) error {
 		trial := list{Machines: slices.Clone(l.Machines), Tokens: slices.Clone(l.Tokens), Level: l.Level}
 		if err := trial.admit(joinRequest{Secret: token.parts.Secret, Machine: m, MaxLevel: l.Level}); err != nil {

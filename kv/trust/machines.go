@@ -86,7 +86,7 @@ func ReadMachines(ctx context.Context, store kv.Store) ([]Machine, error) {
 }
 
 // Version returns the version of the last known list of machines. It grows with each change.
-func (id *Identity) Version() uint64 {
+func (id plumbing) Version() uint64 {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	return id.list.Version
@@ -118,7 +118,7 @@ const timingLevel = 6
 
 // Timing returns the last known value of SetTiming, or 0. It is a part of the list of machines, because a machine
 // needs it before it reaches the store.
-func (id *Identity) Timing() time.Duration {
+func (id plumbing) Timing() time.Duration {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	return id.list.Timing
@@ -126,7 +126,7 @@ func (id *Identity) Timing() time.Duration {
 
 // SetTiming stores the time after which a silent machine counts as lost. Package cluster derives its timers
 // from that time. The error matches errors.ErrUnsupported while the level of the cluster is too low. A retry is safe.
-func (id *Identity) SetTiming(ctx context.Context, store kv.Store, timing time.Duration) error {
+func (id plumbing) SetTiming(ctx context.Context, store kv.Store, timing time.Duration) error {
 	return id.update(ctx, store, func(l *list) error {
 		if l.Level < timingLevel {
 			return fmt.Errorf("%w: a timing needs cluster level %d, and the cluster has level %d", errors.ErrUnsupported, timingLevel, l.Level)
@@ -136,7 +136,7 @@ func (id *Identity) SetTiming(ctx context.Context, store kv.Store, timing time.D
 	})
 }
 
-// Changed returns a channel that is closed when the result of Machines or Timing may have changed.
+// Changed returns a channel that is closed when the result of Machines or the timing of the cluster may have changed.
 func (id *Identity) Changed() <-chan struct{} {
 	id.mu.Lock()
 	defer id.mu.Unlock()

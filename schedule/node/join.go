@@ -22,6 +22,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/filelock"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -83,7 +84,7 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 		hasPassed = true
 		id, err := cfg.spendToken(ctx, token, keyFile)
 		if err == nil {
-			cfg.proposeTiming(measured, id.Timing())
+			cfg.proposeTiming(measured, friend.Of(id).Timing())
 		}
 		return id, err
 	})

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -69,14 +70,14 @@ func TestAJoinNeedsBothDirectionsAndKeepsItsTokenOtherwise(t *testing.T) {
 			{onC, c.Join.Address + ":", "check the address"},
 		} {
 			step.on.dropped.Store(&step.dropped)
-			begin, version := time.Now(), a.Identity().Version()
+			begin, version := time.Now(), friend.Of(a.Identity()).Version()
 			err := node.Init(onC.Context(), c)
 			wantError(t, err, step.want)
 			isFinal := errors.Is(err, trust.ErrRefused) // an Enrollment would give up
 			if took := time.Since(begin); took > 15*time.Second || isFinal || !errors.Is(err, node.ErrTokenUnused) {
 				t.Errorf("got %v after %v, want ErrTokenUnused within 15s", err, took)
 			}
-			if files := must(os.ReadDir(c.Dir)); len(files) > 0 || a.Identity().Version() != version {
+			if files := must(os.ReadDir(c.Dir)); len(files) > 0 || friend.Of(a.Identity()).Version() != version {
 				t.Errorf("got the files %v and the machines %v, want no change", files, a.Identity().Machines())
 			}
 			step.on.dropped.Store(nil)

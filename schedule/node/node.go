@@ -18,6 +18,7 @@ import (
 	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/httpserver"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
@@ -212,7 +213,7 @@ func (n *Node) collectMember(metrics chan<- prometheus.Metric) {
 			c.Collect(metrics)
 		}
 	}
-	if v3 := n.cluster.V3(); v3 != nil {
+	if v3 := friend.Of(n.cluster).V3(); v3 != nil {
 		v3.Collector().Collect(metrics)
 	}
 }

@@ -47,8 +47,6 @@ func (c *Client) PlanRecovery(ctx context.Context) (cluster.Recovery, error) {
 		err = fmt.Errorf("%w\nIt needs no recovery. If strake status still lists a lost machine, run: strake remove NAME", err)
 	case errors.Is(err, cluster.ErrNoData):
 		err = fmt.Errorf("%w\nBring back one member, or use a backup: strake restore", err)
-	case errors.Is(err, errors.ErrUnsupported):
-		err = fmt.Errorf("%w\nInstall this version there, or start a new cluster on a member:\n%s", err, restoreCommands)
 	}
 	return plan, err
 }

@@ -214,7 +214,7 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 	}
 	return cfg.enter(ctx, mark, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Reading the backup")
-		id, err := cluster.RestoreWith(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
+		id, err := cluster.Restore(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
 		if err != nil {
 			return nil, err
 		}

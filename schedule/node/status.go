@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -145,7 +146,7 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 // that of its round trips, so it asks the quorum once, and does all that it can in parallel.
 func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
 	begin := time.Now()
-	reading, err := c.cluster.ReadBarrier(reading)
+	reading, err := friend.Of(c.cluster).ReadBarrier(reading)
 	members := &pendingMembers{known: make(chan struct{})}
 	var machines []MachineStatus
 	var asking sync.WaitGroup

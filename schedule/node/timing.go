@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
@@ -85,7 +86,7 @@ func (t Timers) engineInterval() time.Duration {
 }
 
 // Timing returns the last known timing of the cluster. It does no I/O.
-func (c *Client) Timing() time.Duration { return cmp.Or(c.id.Timing(), DefaultTiming) }
+func (c *Client) Timing() time.Duration { return cmp.Or(friend.Of(c.id).Timing(), DefaultTiming) }
 
 func (c *Client) timers() Timers { return c.cfg.timers(c.Timing()) }
 
@@ -106,7 +107,7 @@ func (c *Client) SetTiming(ctx context.Context, timing time.Duration) error {
 		return err
 	}
 	if timing != c.Timing() {
-		err := c.record(ctx, c.id.SetTiming(ctx, c.Store(), timing), fmt.Sprint("set the timing to ", timing))
+		err := c.record(ctx, friend.Of(c.id).SetTiming(ctx, c.Store(), timing), fmt.Sprint("set the timing to ", timing))
 		if errors.Is(err, errors.ErrUnsupported) {
 			return fmt.Errorf("%w\nUpgrade all machines first, see: strake status", err)
 		}

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/kv"
@@ -49,7 +50,7 @@ func (i Inviter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	var network string
-	if err = i.Identity.CheckJoin(r.Context(), i.Store, token, asked.Machine); err == nil {
+	if err = friend.Of(i.Identity).CheckJoin(r.Context(), i.Store, token, asked.Machine); err == nil {
 		network, err = ReadNetwork(r.Context(), i.Store)
 		network = cmp.Or(network, i.Network)
 	}
