@@ -69,8 +69,7 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 func printLosses(ctx context.Context, c *node.Client, source trust.Machine) error {
 	s, err := c.Status(ctx)
 	for _, w := range slices.Concat(s.Problems, s.Warnings) {
-		isAboutData := w.Code == code.StoreReplaced || w.Code == code.StoreSalvaged
-		if isAboutData && w.Machine == source.Name {
+		if code.Of(w.Code).IsStoreLoss && w.Machine == source.Name {
 			fmt.Printf("Warning: %s\n  %s\n", terminal.Cell(w.What), terminal.Cell(w.Advice))
 		}
 	}

@@ -33,7 +33,7 @@ func (statusCmd) Run(ctx context.Context, c *node.Client) error {
 	printStatus(s)
 	var running, warnings []node.Problem
 	for _, p := range s.Warnings {
-		if code.IsProgress(string(p.Code)) {
+		if code.Of(p.Code).IsProgress {
 			running = append(running, p)
 		} else {
 			warnings = append(warnings, p)

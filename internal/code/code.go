@@ -1,5 +1,5 @@
 // Package code has the values of record.FindingCode. A released code never changes its meaning. Each code has
-// a row in docs/findings.md.
+// a row in the table at the end of this file, and one in docs/findings.md.
 package code
 
 // Machines.
@@ -41,7 +41,7 @@ const (
 	V3Filling        = "v3-filling"
 )
 
-// Units. See also hold.go.
+// Units.
 const (
 	UnitDown         = "unit-down"
 	UnitChanging     = "unit-changing"
@@ -66,6 +66,26 @@ const (
 	LeaseFragile     = "lease-fragile"
 	LeaseMissing     = "lease-missing"
 	LeaseTooShort    = "lease-too-short"
+)
+
+// The checks of a machine give these codes when they hold a unit back. The subject is the unit.
+const (
+	UnitNoLease     = "unit-no-lease"
+	UnitNoImage     = "unit-no-image"
+	UnitNoPath      = "unit-no-path"
+	UnitNoSecret    = "unit-no-secret"
+	UnitNoPoint     = "unit-no-point"
+	UnitCopying     = "unit-copying"
+	UnitUnconfined  = "unit-unconfined"
+	UnitUnsupported = "unit-unsupported"
+	UnitWaits       = "unit-waits"
+
+	DataMissing    = "data-missing"
+	DataReplaced   = "data-replaced"
+	DataMoved      = "data-moved"
+	DataElsewhere  = "data-elsewhere"
+	DataUnreadable = "data-unreadable"
+	DataNotInPool  = "data-not-in-pool"
 )
 
 // Data.
@@ -133,3 +153,160 @@ const (
 
 // Test is the code of a test alert.
 const Test = "test"
+
+// table has the traits of each code.
+var table = map[string]Traits{
+	MachineUnreachable: {Public: Whole},
+	MachineOutdated:    {Public: Whole},
+	MachineRemoved:     {Public: Whole},
+	MachineCloned:      {Public: Whole},
+	MachineUnsteady:    {Public: Whole},
+	MachineUnfit:       {Public: Whole},
+	MachineNoAddress:   {Public: Whole},
+	CannotWrite:        {Public: Whole},
+	CannotContain:      {Public: Whole},
+	CannotServe:        {Public: Whole, HampersProxy: true},
+	ClockWrong:         {Public: Whole},
+	PartFailed:         {Public: Whole},
+	DiskFailed:         {Public: Whole},
+	DiskFilling:        {Public: Whole},
+	PoolFull:           {Public: Whole},
+	AlertFailed:        {Public: Whole, SendsNoAlert: true},
+	AlertsOff:          {Public: Whole},
+	PageCertificate:    {Public: Whole},
+	RemovalUnconfirmed: {Public: Whole},
+	TimingOverridden:   {Public: Whole},
+
+	NoQuorum:         {Public: Whole},
+	StoreUnreachable: {Public: Whole},
+	MemberBlocked:    {Public: Whole},
+	StoreDamaged:     {Public: Whole},
+	StoreDiffers:     {Public: Whole},
+	StoreReplaced:    {Public: Whole, IsStoreLoss: true},
+	StoreSalvaged:    {Public: Whole, IsStoreLoss: true},
+	StoreUnverified:  {Public: Whole},
+	V3Corrupt:        {Public: Whole},
+	V3Full:           {Public: Whole, HiddenBy: []string{V3Corrupt}},
+	V3Filling:        {Public: Whole},
+
+	UnitDown:         {Public: Summary},
+	UnitChanging:     {Public: Summary, IsProgress: true, SendsNoAlert: true},
+	UnitUnplaced:     {Public: Summary, Fault: UnitDown},
+	UnitNoStandby:    {Public: Summary},
+	UnitHealed:       {Public: Whole},
+	UnitKeepsFailing: {Public: Summary},
+	UnitNotDrained:   {Public: Summary},
+	UnitNotReturned:  {Public: Summary},
+	UnitEscapes:      {Public: Whole},
+	UnitHasStore:     {Public: Whole},
+	UnitNoNames:      {Public: Whole},
+	UnitSlowStart:    {Public: Summary, Fault: UnitDown},
+	UnitNoRules:      {Public: Whole},
+	UnitOldNetwork:   {Public: Whole},
+	UnitWarning:      {Public: Whole},
+	JobFailed:        {Public: Whole},
+	RolloutFailed:    {Public: Summary},
+	TemplateOutdated: {Public: Whole},
+	TieBroken:        {Public: Whole},
+	TieIgnored:       {Public: Whole},
+	LeaseFragile:     {Public: Whole},
+	LeaseMissing:     {Public: Whole},
+	LeaseTooShort:    {Public: Whole},
+
+	UnitNoLease:     {Public: Summary, Fault: UnitDown},
+	UnitNoImage:     {Public: Summary, Fault: UnitDown},
+	UnitNoPath:      {Public: Summary, Fault: UnitDown},
+	UnitNoSecret:    {Public: Summary, Fault: UnitDown},
+	UnitNoPoint:     {Public: Summary, Fault: UnitDown},
+	UnitCopying:     {Public: Summary, Fault: UnitDown},
+	UnitUnconfined:  {Public: Summary, Fault: UnitDown},
+	UnitUnsupported: {Public: Summary, Fault: UnitDown},
+	UnitWaits:       {Public: Summary, Fault: UnitDown},
+	DataMissing:     {Public: Whole, Fault: UnitDown, IsWrongData: true},
+	DataReplaced:    {Public: Whole, Fault: UnitDown, IsWrongData: true},
+	DataMoved:       {Public: Whole, Fault: UnitDown, IsWrongData: true},
+	DataElsewhere:   {Public: Summary, Fault: UnitDown},
+	DataUnreadable:  {Public: Summary, Fault: UnitDown},
+	DataNotInPool:   {Public: Summary, Fault: UnitDown},
+
+	DataChanged:       {Public: Whole},
+	DataInMemory:      {Public: Whole},
+	DataFleeting:      {Public: Whole},
+	DataKept:          {Public: Whole},
+	PointInFuture:     {Public: Whole},
+	WritesLost:        {Public: Whole},
+	VolumeSplit:       {Public: Whole},
+	VolumeUnreachable: {Public: Whole},
+	VolumeStuck:       {Public: Whole, HiddenBy: []string{VolumeUnreachable}},
+	VolumeNoFailover:  {Public: Whole},
+	CopyBehind:        {Public: Whole, HiddenBy: []string{VolumeUnreachable, VolumeStuck}},
+	CopiesMissing:     {Public: Whole, HiddenBy: []string{VolumeUnreachable, VolumeStuck, CopyBehind}},
+	BackupOff:         {Public: Whole},
+	BackupPartial:     {Public: Whole},
+	BackupNoKey:       {Public: Whole},
+	BackupNotWhole:    {Public: Whole},
+	BackupOld:         {Public: Whole, HiddenBy: []string{BackupOff}},
+	BackupFailed:      {Public: Whole},
+	BackupTestFailed:  {Public: Whole, HiddenBy: []string{BackupOff, BackupIncomplete}},
+	BackupIncomplete:  {Public: Whole, HiddenBy: []string{BackupOff}},
+	BackupThinFailed:  {Public: Whole},
+	BackupUnreachable: {Public: Whole},
+	Drill:             {Public: Whole},
+	BackupUntested:    {Public: Whole, HiddenBy: []string{BackupOff, BackupOld, BackupTestFailed, BackupIncomplete}},
+
+	ServiceConflict:  {Public: Whole},
+	ServiceNoBackend: {Public: Whole, IsUnanswered: true, HiddenBy: []string{ServiceConflict, HTTPSOff}},
+	ServiceFailed:    {Public: Whole, HiddenBy: []string{ServiceConflict, HTTPSOff, ServiceNoBackend}},
+	ServiceOpen:      {Public: Whole},
+	SiteFailing: {
+		Public:       Whole,
+		IsUnanswered: true,
+		HiddenBy:     []string{ServiceConflict, HTTPSOff, ServiceNoBackend, SiteStarting},
+	},
+	SiteRootError: {
+		Public:       Whole,
+		Fault:        SiteFailing,
+		IsUnanswered: true,
+		HiddenBy:     []string{ServiceConflict, HTTPSOff, ServiceNoBackend, SiteStarting},
+	},
+	SiteStarting:     {Public: Whole, IsProgress: true, IsUnanswered: true, SendsNoAlert: true},
+	SiteUnreachable:  {Public: Whole},
+	PortPublic:       {Public: Whole},
+	AddressNoHolder:  {Public: Whole, HiddenBy: []string{AddressHeldTwice}},
+	AddressHeldTwice: {Public: Whole, HiddenBy: []string{AddressNoHolder}},
+	ProxyFailed:      {Public: Whole, HampersProxy: true, HiddenBy: []string{CannotServe}},
+	HTTPSOff:         {Public: Whole, HiddenBy: []string{ServiceConflict}},
+	CertificateMissing: {
+		Public:             Whole,
+		IsAboutCertificate: true,
+		HiddenBy:           []string{ServiceConflict, HTTPSOff, CertificateRefused, CertificateInvalid},
+	},
+	CertificateInvalid: {
+		Public:             Whole,
+		IsAboutCertificate: true,
+		HiddenBy:           []string{ServiceConflict, HTTPSOff, CertificateRefused, CertificateMissing},
+	},
+	CertificateRefused: {
+		Public:             Whole,
+		IsAboutCertificate: true,
+		HiddenBy:           []string{ServiceConflict, HTTPSOff, CertificateInvalid, CertificateMissing, CertificateEnds},
+	},
+	CertificateEnds: {
+		Public:             Whole,
+		IsAboutCertificate: true,
+		HiddenBy:           []string{ServiceConflict, HTTPSOff, CertificateInvalid, CertificateMissing, CertificateRefused},
+	},
+
+	VersionTooOld:     {Public: Whole},
+	UpgradeRolledBack: {Public: Whole},
+	RebootsHalted:     {Public: Whole},
+	RebootNoSource:    {Public: Whole},
+	OSUpdatesOff:      {Public: Whole},
+	OSUpdatesPaused:   {Public: Whole},
+	OSUpdateFailed:    {Public: Whole, HiddenBy: []string{OSUpdatesOff}},
+	OSAwaitsReboot:    {Public: Whole},
+	OSVersionBad:      {Public: Whole},
+	OSVersionOld:      {Public: Whole},
+
+	Test: {Public: Whole},
+}

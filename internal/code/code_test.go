@@ -1,12 +1,10 @@
-package code_test
+package code
 
 import (
 	"os"
 	"regexp"
 	"slices"
 	"testing"
-
-	"github.com/strakeproject/strake/internal/code"
 )
 
 const constant = `(?m)^(?:\t|const )\w+ += "(.+)"`
@@ -25,7 +23,7 @@ func find(t *testing.T, file, pattern string) (all []string) {
 }
 
 func TestTheManualHasEachCodeWithItsNextStep(t *testing.T) {
-	want := slices.Concat(find(t, "code.go", constant), find(t, "hold.go", constant))
+	want := find(t, "code.go", constant)
 	slices.Sort(want)
 	got := find(t, "../../docs/findings.md", "(?m)^\\| `(\\S+)` \\| .+ \\| .+ \\| .+ \\|$")
 	if !slices.Equal(got, want) {
@@ -33,10 +31,31 @@ func TestTheManualHasEachCodeWithItsNextStep(t *testing.T) {
 	}
 }
 
+func TestEachCodeHasARow(t *testing.T) {
+	for _, code := range find(t, "code.go", constant) {
+		if _, hasRow := table[code]; !hasRow {
+			t.Errorf("the code %s has no row in the table", code)
+		}
+	}
+}
+
 func TestAllHoldsOfAUnitAreOneFault(t *testing.T) {
-	for _, hold := range find(t, "hold.go", constant) {
-		if got := (code.ID{Code: hold}).Fault().Code; got != code.UnitDown {
-			t.Errorf("got the fault %s, want %s", got, code.UnitDown)
+	block := find(t, "code.go", `(?s)when they hold a unit back(.*?)\n\)`)[0]
+	holds := regexp.MustCompile(constant).FindAllStringSubmatch(block, -1)
+	if len(holds) == 0 {
+		t.Fatalf("got no code in %s", block)
+	}
+	for _, hold := range holds {
+		if got := (ID{Code: hold[1]}).Fault().Code; got != UnitDown {
+			t.Errorf("%s: got the fault %s, want %s", hold[1], got, UnitDown)
+		}
+	}
+}
+
+func TestAnUnknownCodeIsClosed(t *testing.T) {
+	for _, code := range []string{"", "of-a-later-version"} {
+		if got := Of(code).Public; got != Closed {
+			t.Errorf("%q: got the disclosure %d", code, got)
 		}
 	}
 }

@@ -105,8 +105,7 @@ func isAboutOneOf(sites []unit.Frontend, f api.Finding) bool {
 // firewall are no part of a plan.
 func siteObstacle(findings []api.Finding) (_ api.Finding, ok bool) {
 	for _, f := range findings {
-		switch f.Code {
-		case code.SiteFailing, code.SiteRootError, code.ServiceNoBackend, code.SiteStarting:
+		if code.Of(f.Code).IsUnanswered {
 			return f, true
 		}
 	}

@@ -183,7 +183,7 @@ func (r *rollouts) noMachine(why string, u record.Unit, home layout.Home) string
 
 // dataHint returns the end of a message about a unit that waits for its data, or "".
 func dataHint(v record.Verdict) string {
-	if code.IsWrongData(string(v.Code)) {
+	if code.Of(v.Code).IsWrongData {
 		return "; see: fleetctl volume accept --help"
 	}
 	return ""

@@ -173,12 +173,12 @@ func (s Status) alertView() alert.View {
 	}
 	v := alert.View{IsHidden: s.hides, Rebooting: slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.State == "rebooting" })}
 	for _, p := range s.Problems {
-		if p.Code != code.AlertFailed {
+		if !code.Of(p.Code).SendsNoAlert {
 			v.Problems = append(v.Problems, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
 		}
 	}
 	for _, p := range s.Warnings {
-		if !code.IsProgress(string(p.Code)) {
+		if !code.Of(p.Code).SendsNoAlert {
 			v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
 		}
 	}

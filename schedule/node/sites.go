@@ -82,8 +82,7 @@ type reportWithSites struct {
 
 // Answers reports whether clients get answers: the service has a backend, and no problem except of its certificate.
 func (s ServiceStatus) Answers() bool {
-	ofCertificate := []record.FindingCode{code.CertificateMissing, code.CertificateInvalid, code.CertificateRefused, code.CertificateEnds}
-	isFault := func(n record.Finding) bool { return !slices.Contains(ofCertificate, n.Code) }
+	isFault := func(n record.Finding) bool { return !code.Of(n.Code).IsAboutCertificate }
 	hasTarget := s.Backends != nil || s.Redirect != "" || s.isHeld
 	return hasTarget && !slices.ContainsFunc(s.problems, isFault)
 }

@@ -109,7 +109,7 @@ func (a *app) failWithResult(ctx context.Context, prefix string, err error, resu
 		e, ok := errors.AsType[*deploy.UnitError](err)
 		switch {
 		case !ok:
-		case code.IsWrongData(string(e.Verdict.Code)):
+		case code.Of(e.Verdict.Code).IsWrongData:
 			a.note("  see: fleetctl volume accept --help")
 		case e.Verdict.Kind == record.Unplaced:
 			a.note("  see: fleetctl explain %s", e.Unit)

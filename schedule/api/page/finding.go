@@ -21,7 +21,7 @@ func (f finding) Label() string {
 	switch {
 	case f.Problem:
 		return "Problem"
-	case code.IsProgress(string(f.Code)):
+	case code.Of(f.Code).IsProgress:
 		return "Running"
 	}
 	return "Warning"
@@ -56,7 +56,7 @@ func findingQuotesFile(id code.ID, v record.Verdict) bool {
 }
 
 func verdictQuotesFile(v record.Verdict) bool {
-	return v.Cause == record.CauseLoad && !code.IsWrongData(string(v.Code))
+	return v.Cause == record.CauseLoad && !code.Of(v.Code).IsWrongData
 }
 
 func eventQuotesFile(e record.Event) bool {

@@ -146,7 +146,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	var problems, unreachable, warnings []finding
 	for _, n := range s.Findings {
 		f := s.findingOf(n, loggedIn)
-		v.IsChanging = v.IsChanging || code.IsProgress(string(n.Code))
+		v.IsChanging = v.IsChanging || code.Of(n.Code).IsProgress
 		switch {
 		case !n.Problem:
 			warnings = append(warnings, f)

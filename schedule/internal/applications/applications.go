@@ -218,7 +218,7 @@ func (j *judge) entrancesOf(a api.Application) []unit.Frontend {
 
 func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
 	return slices.ContainsFunc(sites, func(site unit.Frontend) bool {
-		isAboutName := site.Host != "" && f.Subject == unit.Frontend{Host: site.Host}.String() && isAboutCertificate(f)
+		isAboutName := site.Host != "" && f.Subject == unit.Frontend{Host: site.Host}.String() && code.Of(f.Code).IsAboutCertificate
 		return isAboutName || f.Subject == site.String() || slices.Contains(f.Frontends, site)
 	})
 }
@@ -226,11 +226,7 @@ func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
 // hampersProxy reports whether a machine may fail the clients of each name. Such a finding stands in for those of the sites.
 func hampersProxy(f api.Finding) bool {
 	isFirewall := f.Code == code.PartFailed && f.Subject == "firewall"
-	return isFirewall || f.Code == code.ProxyFailed || f.Code == code.CannotServe
-}
-
-func isAboutCertificate(f api.Finding) bool {
-	return slices.Contains([]record.FindingCode{code.CertificateEnds, code.CertificateInvalid, code.CertificateMissing, code.CertificateRefused}, f.Code)
+	return isFirewall || code.Of(f.Code).HampersProxy
 }
 
 func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
@@ -285,7 +281,7 @@ func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Heal
 		case f.Code == code.ServiceNoBackend && isExplained:
 		case hampersProxy(f):
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Machine, Code: f.Code})
-		case isSite && f.Machine == "" && !isAboutCertificate(f):
+		case isSite && f.Machine == "" && !code.Of(f.Code).IsAboutCertificate:
 			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
 		case isSite:
 			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
