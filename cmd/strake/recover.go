@@ -70,7 +70,7 @@ func printLosses(ctx context.Context, c *node.Client, source trust.Machine) erro
 	s, err := c.Status(ctx)
 	for _, w := range slices.Concat(s.Problems, s.Warnings) {
 		if code.Of(w.Code).IsStoreLoss && w.Machine == source.Name {
-			fmt.Printf("Warning: %s\n  %s\n", terminal.Cell(w.What), terminal.Cell(w.Advice))
+			fmt.Printf("Warning: %s\n  %s\n", terminal.Cell(w.Message()), terminal.Cell(w.Advice))
 		}
 	}
 	return err

@@ -31,7 +31,7 @@ func (statusCmd) Run(ctx context.Context, c *node.Client) error {
 	}
 	printApplications(s.Applications())
 	printStatus(s)
-	var running, warnings []node.Problem
+	var running, warnings []record.Finding
 	for _, p := range s.Warnings {
 		if code.Of(p.Code).IsProgress {
 			running = append(running, p)
@@ -138,9 +138,9 @@ func printLevel(l cluster.Level) {
 	}
 }
 
-func printProblems(label string, all []node.Problem) {
+func printProblems(label string, all []record.Finding) {
 	for _, p := range all {
-		what, _, _ := strings.Cut(p.What, "\n") // the log has the rest
+		what, _, _ := strings.Cut(p.Message(), "\n") // the log has the rest
 		fmt.Printf("\n%s: %s\n  %s\n", label, terminal.Text(what), terminal.Text(strings.ToUpper(p.Advice[:1])+p.Advice[1:]))
 		fmt.Printf("  Code: %s\n", terminal.Cell(string(p.Code)))
 	}

@@ -29,7 +29,7 @@ func runChecks(c *candidate) (all decisions) {
 		checkPool,
 		checkPoint,
 	} {
-		if d := check(c); d != (decision{}) {
+		if d := check(c); !d.isZero() {
 			d.finding.Subject = c.unit.Name
 			all = append(all, d)
 		}
@@ -105,6 +105,11 @@ func refuse(code record.FindingCode, text string) decision {
 }
 
 func (d decision) holds() bool { return d.outcome != mayGo }
+
+func (d decision) isZero() bool {
+	demandsNothing := !d.holds() && d.step == noStep && !d.stopsTriggers
+	return demandsNothing && d.finding.Code == "" && d.finding.Text == "" && d.fault == record.DataFault{}
+}
 
 // decisions are the results for one unit, in the order of the checks.
 type decisions []decision

@@ -217,7 +217,7 @@ func (r *reconciler) logHold(c *candidate, d decision) {
 	switch {
 	case d.finding.Problem || c.storeErr != nil:
 		log.Warn("task failed", "err", d.finding.Text)
-	case d.finding != r.retries[c.unit.Name].finding:
+	case d.finding.Text != r.retries[c.unit.Name].finding.Text:
 		log.Info("task waits", "reason", d.finding.Text)
 	}
 }

@@ -21,7 +21,7 @@ type Application struct {
 	Sites []unit.Frontend
 	URLs  []string
 	// Findings are those about its units, sites and volumes.
-	Findings []Finding
+	Findings []record.Finding
 
 	Health   Health
 	Survival Survival

@@ -283,7 +283,7 @@ func TestNoRulePartsAServiceFromItsDependsOn(t *testing.T) {
 		var problems []string
 		for _, n := range overview.Notices {
 			if n.Problem {
-				problems = append(problems, n.Text)
+				problems = append(problems, n.Message())
 			}
 		}
 		w.want(fmt.Sprint(problems), ".*shop-web.container and shop-db.container need one machine.*")

@@ -104,7 +104,7 @@ func (w *world) problems() string {
 	}
 	for _, n := range o.Findings() {
 		if n.Problem {
-			lines = append(lines, n.Text+" | "+n.Advice)
+			lines = append(lines, n.Message()+" | "+n.Advice)
 		}
 	}
 	return strings.ReplaceAll(strings.Join(lines, "\n"), "\n  ", " ")

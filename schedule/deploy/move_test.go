@@ -50,7 +50,7 @@ func (w *world) notices() (all []string) {
 	o, err := w.reg.Overview(w.Context())
 	w.ok(err)
 	for _, n := range o.Notices {
-		all = append(all, n.Text)
+		all = append(all, n.Message())
 	}
 	return all
 }

@@ -46,9 +46,9 @@ func (w *world) watchFindings() (stop func() (problems, work string)) {
 			o, _ := w.reg.Overview(w.Context())
 			for _, n := range o.Findings() {
 				if n.Problem {
-					problems = distinct.Append(problems, n.Text)
+					problems = distinct.Append(problems, n.Message())
 				} else if n.Code == "unit-changing" {
-					work = distinct.Append(work, n.Text)
+					work = distinct.Append(work, n.Message())
 				}
 			}
 		}

@@ -152,7 +152,7 @@ func (p *Plan) awaitPorts(ctx context.Context, c *api.Client) error {
 	}
 	for end := time.Now().Add(portPatience); len(ports) > 0; {
 		all, err := c.Findings(ctx)
-		i := slices.IndexFunc(all, func(f api.Finding) bool {
+		i := slices.IndexFunc(all, func(f record.Finding) bool {
 			return slices.ContainsFunc(f.Frontends, func(port unit.Frontend) bool { return ports[port] })
 		})
 		if err == nil && i < 0 || errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell

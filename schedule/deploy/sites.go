@@ -14,6 +14,7 @@ import (
 	waiting "github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -62,7 +63,7 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 		if errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell
 			return nil
 		}
-		findings = slices.DeleteFunc(findings, func(f api.Finding) bool { return !isAboutOneOf(sites, f) })
+		findings = slices.DeleteFunc(findings, func(f record.Finding) bool { return !isAboutOneOf(sites, f) })
 		obstacle, hasObstacle := siteObstacle(findings)
 		switch isLate := time.Since(begin) >= limit; {
 		case err == nil && !hasObstacle:
@@ -97,17 +98,17 @@ func (p *Plan) siteLimit(o WaitOptions) (limit time.Duration) {
 	return cmp.Or(limit, max(o.Timeout, trial.WarmUp))
 }
 
-func isAboutOneOf(sites []unit.Frontend, f api.Finding) bool {
+func isAboutOneOf(sites []unit.Frontend, f record.Finding) bool {
 	return slices.ContainsFunc(sites, func(site unit.Frontend) bool { return site.String() == f.Subject })
 }
 
 // siteObstacle returns the first finding that says that a site does not answer, or not yet. A certificate and a
 // firewall are no part of a plan.
-func siteObstacle(findings []api.Finding) (_ api.Finding, ok bool) {
+func siteObstacle(findings []record.Finding) (_ record.Finding, ok bool) {
 	for _, f := range findings {
 		if code.Of(f.Code).IsUnanswered {
 			return f, true
 		}
 	}
-	return api.Finding{}, false
+	return record.Finding{}, false
 }

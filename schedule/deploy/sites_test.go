@@ -228,15 +228,15 @@ func TestANewLeaderContinuesTheTrialOfASite(t *testing.T) {
 
 // siteFinding is an api.FindingSource with one finding, which may end.
 type siteFinding struct {
-	api.Finding
+	record.Finding
 	until time.Time
 }
 
-func (f *siteFinding) Findings(context.Context) ([]api.Finding, error) {
+func (f *siteFinding) Findings(context.Context) ([]record.Finding, error) {
 	if f.Code == "" || time.Now().After(f.until) {
 		return nil, nil
 	}
-	return []api.Finding{f.Finding}, nil
+	return []record.Finding{f.Finding}, nil
 }
 
 // serveFindings turns HTTPS on, and lets the client use a server with these findings.
@@ -286,7 +286,7 @@ func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
-				finding := &siteFinding{Finding: api.Finding{Code: c.code, Subject: cmp.Or(c.subject, site), Text: "it is down", Advice: "Look"}}
+				finding := &siteFinding{Finding: record.Finding{Code: c.code, Subject: cmp.Or(c.subject, site), Text: "it is down", Advice: "Look"}}
 				finding.Problem = c.code != "site-starting"
 				defer w.serveFindings(finding)()
 				begin := time.Now()
@@ -319,7 +319,7 @@ func (w *world) applySite(text string) (sites, warnings []string, err error) {
 func TestTheWaitForASiteIsShortIfNoUnitCanStillMendIt(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(w *world) {
-		finding := api.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true}
+		finding := record.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true}
 		defer w.serveFindings(&siteFinding{finding, time.Now().Add(time.Hour)})()
 		time.AfterFunc(time.Minute, func() { _ = w.reg.DestroyUnit(w.Context(), "api.service") }) // the result shows it
 		begin := time.Now()

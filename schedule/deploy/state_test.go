@@ -47,11 +47,11 @@ func (w *world) guardData() *clusterLevel {
 // unreachable has the finding of strake for each machine that is down.
 type unreachable struct{ reg *recordstore.Registry }
 
-func (u unreachable) Findings(ctx context.Context) (all []api.Finding, _ error) {
+func (u unreachable) Findings(ctx context.Context) (all []record.Finding, _ error) {
 	names, err := u.reg.Names(ctx)
 	for _, m := range names {
 		if m.Down {
-			all = append(all, api.Finding{Code: code.MachineUnreachable, Subject: m.Name, Machine: m.Name, Problem: true})
+			all = append(all, record.Finding{Code: code.MachineUnreachable, Subject: m.Name, Machine: m.Name, Problem: true})
 		}
 	}
 	return all, err

@@ -60,7 +60,7 @@ func findDownMachines(ctx context.Context, client *api.Client) (map[string]strin
 	}
 	down := map[string]string{}
 	for id, m := range names {
-		isMissed := slices.ContainsFunc(findings, func(f api.Finding) bool {
+		isMissed := slices.ContainsFunc(findings, func(f record.Finding) bool {
 			return f.Code == code.MachineUnreachable && strings.EqualFold(cmp.Or(f.Machine, f.Subject), m.Name)
 		})
 		if isMissed {

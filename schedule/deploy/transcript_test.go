@@ -135,7 +135,7 @@ func (w *world) status() (out string) {
 		}
 	}
 	for _, n := range o.Notices {
-		out += fmt.Sprintf("= notice (problem %v): %s\n", n.Problem, n.Text)
+		out += fmt.Sprintf("= notice (problem %v): %s\n", n.Problem, n.Message())
 	}
 	return out
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -42,7 +43,7 @@ func (c AlertConfig) Test(ctx context.Context) error {
 	}
 	name, _ := os.Hostname() // only for the text
 	r := alert.Receiver{URL: c.URL, Command: c.Command, Machine: name}
-	p := alert.Problem{ID: code.ID{Code: code.Test}, What: "alerts from " + name + " arrive here", Since: time.Now().UTC()}
+	p := record.Finding{Code: code.Test, Text: "alerts from " + name + " arrive here"}
 	return r.Send(ctx, alert.NewMessage(alert.StatusTest, p))
 }
 
@@ -172,22 +173,15 @@ func (s Status) alertView() alert.View {
 		return alert.View{NoQuorum: true, Problems: s.quorumAlert()}
 	}
 	v := alert.View{IsHidden: s.hides, Rebooting: slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.State == "rebooting" })}
-	for _, p := range s.Problems {
-		if !code.Of(p.Code).SendsNoAlert {
-			v.Problems = append(v.Problems, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
-		}
-	}
-	for _, p := range s.Warnings {
-		if !code.Of(p.Code).SendsNoAlert {
-			v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
-		}
-	}
+	sendsNoAlert := func(n record.Finding) bool { return code.Of(n.Code).SendsNoAlert }
+	v.Problems = slices.DeleteFunc(slices.Clone(s.Problems), sendsNoAlert)
+	v.Warnings = slices.DeleteFunc(slices.Clone(s.Warnings), sendsNoAlert)
 	return v
 }
 
 // hides reports whether a fault may go on, although the Status does not list it. Its alert then stays open.
 func (s Status) hides(fault code.ID) bool {
-	takesItsPlace := func(p Problem) bool { return p.id().Hides(fault) }
+	takesItsPlace := func(p record.Finding) bool { return status.IDOf(p).Hides(fault) }
 	isItsSilentMachine := func(m MachineStatus) bool { return m.Name == fault.Machine && m.Err != nil }
 	isItsUnprovenUnit := func(u record.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
 	switch {
@@ -215,7 +209,7 @@ func (s Status) isFilling(volume string) bool {
 }
 
 // quorumAlert describes the lost quorum, unless another machine reports it.
-func (s Status) quorumAlert() []alert.Problem {
+func (s Status) quorumAlert() []record.Finding {
 	var silent []string
 	isEarlier := true
 	for _, m := range s.Machines {
@@ -229,9 +223,9 @@ func (s Status) quorumAlert() []alert.Problem {
 		}
 	}
 	p := s.Problems[0] // a cause, or the problem of the store
-	what := "no quorum on " + s.self.Name + ": " + p.What
+	what := "no quorum on " + s.self.Name + ": " + p.Message()
 	if silent != nil {
 		what += "; no response from " + strings.Join(silent, ", ")
 	}
-	return []alert.Problem{{ID: code.ID{Code: code.NoQuorum}, What: what, Advice: p.Advice}}
+	return []record.Finding{{Code: code.NoQuorum, Text: what, Advice: p.Advice}}
 }

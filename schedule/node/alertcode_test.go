@@ -61,9 +61,9 @@ func recordedAlerts(t *testing.T, name string) *alerts {
 }
 
 func reworded(s Status) Status {
-	for _, list := range [][]Problem{s.Problems, s.Warnings} {
+	for _, list := range [][]record.Finding{s.Problems, s.Warnings} {
 		for i := range list {
-			list[i].What = "something is wrong"
+			list[i].Text = "something is wrong"
 			list[i].Advice = "Mend it."
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // inbox is a webhook that answers after a delay.
@@ -192,7 +193,7 @@ func TestAClusterWithDataWarnsUntilItHasAReceiver(t *testing.T) {
 		expect := func(state string, want bool) {
 			t.Helper()
 			warnings := must(a.Status(limited(t))).Warnings
-			if slices.ContainsFunc(warnings, func(p node.Problem) bool { return p.Code == code.AlertsOff }) != want {
+			if slices.ContainsFunc(warnings, func(p record.Finding) bool { return p.Code == code.AlertsOff }) != want {
 				t.Errorf("%s: got %v, want the warning: %v", state, warnings, want)
 			}
 		}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -34,7 +33,7 @@ func TestTwoMachinesOutliveABadDiskAndTellOfIt(t *testing.T) {
 		}
 
 		open(t, second)
-		isReplaced := func(p node.Problem) bool { return p.Code == "store-replaced" && p.Machine == "b" }
+		isReplaced := func(p record.Finding) bool { return p.Code == "store-replaced" && p.Machine == "b" }
 		check(wait.Until(ctx, func() error {
 			s := must(a.Status(ctx))
 			events, err := a.Fleet().Events(ctx, time.Time{})

@@ -26,7 +26,7 @@ func restoreDrill(t testing.TB, cfg node.Config, live *node.Node, allow ...netip
 func wantDrillWarning(t testing.TB, n *node.Node, text string) {
 	t.Helper()
 	warnings := must(n.Status(t.Context())).Warnings
-	if !slices.ContainsFunc(warnings, func(p node.Problem) bool { return p.Code == "drill" && strings.Contains(p.What, text) }) {
+	if !slices.ContainsFunc(warnings, func(p record.Finding) bool { return p.Code == "drill" && strings.Contains(p.Message(), text) }) {
 		t.Errorf("got the warnings %v, want %q", warnings, text)
 	}
 }

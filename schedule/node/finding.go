@@ -4,23 +4,42 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Problem is a finding: something is wrong, or will be at a known time.
-type Problem struct {
-	What string
-	// Advice is the next step, worded for an operator who has the programs strake and fleetctl.
-	Advice string
-	// Code, Subject and Machine identify the finding, see [record.Notice].
-	Code    record.FindingCode `json:",omitempty"`
-	Subject string             `json:",omitempty"`
-	Machine string             `json:",omitempty"`
+// Warnings are the findings that only one machine can make. Their JSON is the one that other versions read.
+type Warnings []record.Finding
+
+// sentWarning is the JSON of a warning in a Report.
+type sentWarning struct {
+	What, Advice     string
+	Code             record.FindingCode `json:",omitempty"`
+	Subject, Machine string             `json:",omitempty"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (w Warnings) MarshalJSON() ([]byte, error) {
+	var sent []sentWarning
+	for _, n := range w {
+		sent = append(sent, sentWarning{What: n.Message(), Advice: n.Advice, Code: n.Code, Subject: n.Subject, Machine: n.Machine})
+	}
+	return json.Marshal(sent)
+}
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (w *Warnings) UnmarshalJSON(data []byte) error {
+	var sent []sentWarning
+	err := json.Unmarshal(data, &sent)
+	*w = nil
+	for _, n := range sent {
+		*w = append(*w, record.Finding{Text: n.What, Advice: n.Advice, Code: n.Code, Subject: n.Subject, Machine: n.Machine})
+	}
+	return err
 }
 
 // judge sets Problems and Warnings. It is the only list of findings: the command, the page, the API, alerts and
@@ -37,7 +56,7 @@ func (s *Status) judge(now time.Time) {
 				causes = append(causes, n)
 			}
 		}
-		for _, n := range joinFindings(nil, m.Warnings) {
+		for _, n := range m.Warnings {
 			n.Problem = n.Code == code.StoreSalvaged // no other finding knows of a unit whose record is lost
 			causes = append(causes, n)
 		}
@@ -71,63 +90,24 @@ func (s *Status) judge(now time.Time) {
 	}
 }
 
-// Findings returns Problems and then Warnings, in the form of the API.
-func (s Status) Findings() (all []api.Finding) {
-	for _, n := range joinFindings(s.Problems, s.Warnings) {
-		f := api.Finding{
-			Code:    n.Code,
-			Subject: n.Subject,
-			Machine: n.Machine,
-			Text:    n.Text,
-			Advice:  n.Advice,
-			Problem: n.Problem,
-		}
-		for _, service := range s.Services {
-			if slices.Contains(service.problems, n) {
-				f.Frontends = append(f.Frontends, service.Frontend)
-			}
-		}
-		all = append(all, f)
-	}
-	return all
-}
+// Findings returns Problems and then Warnings.
+func (s Status) Findings() []record.Finding { return slices.Concat(s.Problems, s.Warnings) }
 
 // Findings implements [api.FindingSource] with Status.
-func (c *Client) Findings(ctx context.Context) ([]api.Finding, error) {
+func (c *Client) Findings(ctx context.Context) ([]record.Finding, error) {
 	s, err := c.Status(ctx)
 	return s.Findings(), err
 }
 
-// splitFindings converts findings to the form of a Status or a Report.
-func splitFindings(all []record.Finding) (problems, warnings []Problem) {
+func splitFindings(all []record.Finding) (problems, warnings []record.Finding) {
 	for _, n := range all {
-		p := Problem{Code: n.Code, Subject: n.Subject, Machine: n.Machine, What: n.Text, Advice: n.Advice}
 		if n.Problem {
-			problems = append(problems, p)
+			problems = append(problems, n)
 		} else {
-			warnings = append(warnings, p)
+			warnings = append(warnings, n)
 		}
 	}
 	return problems, warnings
-}
-
-// joinFindings is the reverse of splitFindings.
-func joinFindings(problems, warnings []Problem) (all []record.Finding) {
-	for i, p := range slices.Concat(problems, warnings) {
-		all = append(all, record.Finding{
-			Code:    p.Code,
-			Subject: p.Subject,
-			Machine: p.Machine,
-			Text:    p.What,
-			Advice:  p.Advice,
-			Problem: i < len(problems),
-		})
-	}
-	return all
-}
-
-func (p Problem) id() code.ID {
-	return code.ID{Code: string(p.Code), Subject: p.Subject, Machine: p.Machine}
 }
 
 // machineWarning returns a warning about the named machine as a whole.

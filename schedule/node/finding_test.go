@@ -22,7 +22,7 @@ func wantFindings(t *testing.T, s Status, now time.Time, want string) {
 	s.judge(now)
 	got := ""
 	for _, f := range s.Findings() {
-		got += map[bool]string{true: "Problem: ", false: "Warning: "}[f.Problem] + f.Text + " | " + f.Advice + "\n"
+		got += map[bool]string{true: "Problem: ", false: "Warning: "}[f.Problem] + f.Message() + " | " + f.Advice + "\n"
 	}
 	if !regexp.MustCompile("^" + want + "$").MatchString(got) {
 		t.Errorf("got\n%swant\n%s", got, want)

@@ -43,7 +43,7 @@ type Removal struct {
 	// Sites are the names whose DNS records may have its address, because HTTPS is served on all machines.
 	Sites []string
 	// Unconfirmed has a problem for each machine that may still trust it.
-	Unconfirmed []Problem
+	Unconfirmed []record.Finding
 }
 
 // HandOverOptions configure [Client.HandOver].
@@ -417,7 +417,7 @@ func removeUnits(ctx context.Context, cfg Config) error {
 }
 
 // confirmRemoval returns a problem for each machine that may still trust a removed one.
-func (c *Client) confirmRemoval(ctx context.Context, removed trust.Machine) (unconfirmed []Problem) {
+func (c *Client) confirmRemoval(ctx context.Context, removed trust.Machine) (unconfirmed []record.Finding) {
 	waiting, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for _, m := range c.id.Machines() {
@@ -429,12 +429,13 @@ func (c *Client) confirmRemoval(ctx context.Context, removed trust.Machine) (unc
 			return err
 		})
 		if err != nil {
-			unconfirmed = append(unconfirmed, Problem{
+			unconfirmed = append(unconfirmed, record.Finding{
 				Code:    code.RemovalUnconfirmed,
 				Subject: removed.Name,
 				Machine: m.Name,
-				What:    fmt.Sprintf("%s trusts %s until it reaches the store: %v", m.Name, removed.Name, err),
+				Text:    fmt.Sprintf("%s trusts %s until it reaches the store: %v", m.Name, removed.Name, err),
 				Advice:  "If a thief can reach it first, also run: strake remove " + m.Name,
+				Problem: true,
 			})
 		}
 	}

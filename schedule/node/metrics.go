@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -30,13 +31,13 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 	gauge := func(name, help string, value float64, labels prometheus.Labels) {
 		metrics <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, value)
 	}
-	for severity, list := range map[string][]Problem{"problem": s.Problems, "warning": s.Warnings} {
+	for severity, list := range map[string][]record.Finding{"problem": s.Problems, "warning": s.Warnings} {
 		gauge("strake_findings", "Number of problems and of warnings in strake status.", float64(len(list)), prometheus.Labels{"severity": severity})
 		counts := map[code.ID]float64{}
 		for _, p := range list {
 			p.Subject = strings.ToValidUTF8(p.Subject, "?")
 			p.Machine = strings.ToValidUTF8(p.Machine, "?")
-			counts[p.id()]++
+			counts[status.IDOf(p)]++
 		}
 		for id, count := range counts {
 			labels := prometheus.Labels{"severity": severity, "code": id.Code, "subject": id.Subject, "machine": id.Machine}

@@ -85,7 +85,7 @@ func awaitStatus(t testing.TB, n *node.Node, want string) {
 			all = append(all, u.Name+" "+u.Verdict.On(u.Machine))
 		}
 		for _, p := range s.Problems {
-			all = append(all, p.What)
+			all = append(all, p.Message())
 		}
 		if got := strings.Join(all, "; "); !regexp.MustCompile("(?s)^" + want + "$").MatchString(got) {
 			return fmt.Errorf("got %q, want %q", got, want)

@@ -198,7 +198,7 @@ func TestABadVersionIsNotBlamedOnAMachineWhereItWorks(t *testing.T) {
 			Machines: []rollout.Machine{{ID: "a", Channel: "stable", Versions: rollout.Versions{Running: "2"}}},
 			Rollouts: map[string]rollout.Rollout{"stable": {Bad: []rollout.Failure{{Version: "2", Machine: failed, Reason: "why"}}}},
 		}}.OSFindings()
-		if len(got) != 1 || got[0].What != "operating system of a: version 2 is bad: "+want {
+		if len(got) != 1 || got[0].Message() != "operating system of a: version 2 is bad: "+want {
 			t.Errorf("after a failure on %q, got %v, want %q", failed, got, want)
 		}
 	}

@@ -27,19 +27,22 @@ const maxImageAge = 60 * 24 * time.Hour
 
 // OSFindings returns the part of Problems and Warnings that concerns updates of the operating system.
 // A halt of the reboots is among them.
-func (s Status) OSFindings() (problems, warnings []Problem) {
+func (s Status) OSFindings() (problems, warnings []record.Finding) {
 	return splitFindings(s.judgeOS())
 }
 
 func (s Status) judgeOS() (all []record.Finding) {
 	const log = "On that machine, see: journalctl -u update-engine"
-	names := map[record.Finding][]string{} // machines with the same finding share a line
+	var names [][]string // for each finding: machines with the same finding share a line
 	add := func(kind record.FindingCode, m MachineStatus, text, advice string) {
 		n := record.Finding{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
-		if names[n] == nil {
+		i := slices.IndexFunc(all, func(other record.Finding) bool { return isSame(n, other) })
+		if i < 0 {
+			i = len(all)
 			all = append(all, n)
+			names = append(names, nil)
 		}
-		names[n] = append(names[n], m.Name)
+		names[i] = append(names[i], m.Name)
 	}
 	for _, m := range s.Machines {
 		record, _ := s.OS.Machine(m.ID)
@@ -57,7 +60,7 @@ func (s Status) judgeOS() (all []record.Finding) {
 		}
 	}
 	for i, n := range all {
-		all[i].Text = fmt.Sprintf("operating system of %s: %s", strings.Join(names[n], ", "), n.Text)
+		all[i].Text = fmt.Sprintf("operating system of %s: %s", strings.Join(names[i], ", "), n.Text)
 	}
 	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
 		if s.OS.Rollouts[channel].Paused {

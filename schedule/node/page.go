@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"strings"
 
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -18,16 +17,13 @@ func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
 	result.Applications = s.Applications()
-	result.Findings = joinFindings(s.Problems, s.Warnings)
+	result.Findings = s.Findings()
 	for _, m := range s.Machines {
 		card := page.Machine{
 			ID: m.ID, Name: m.Name, Addr: m.Addr, State: m.State, Role: m.Role, Version: m.Version, Witness: m.Witness, Down: m.Err != nil,
 		}
 		unfit, _ := splitFindings(m.Conditions.Findings(m.Name))
-		for _, p := range append(unfit, m.Problems()...) {
-			line, _, _ := strings.Cut(p.What, "\n")
-			card.Problems = append(card.Problems, line)
-		}
+		card.Problems = append(unfit, m.Problems()...)
 		result.Machines = append(result.Machines, card)
 	}
 	return result

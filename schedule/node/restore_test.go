@@ -117,7 +117,7 @@ func TestADrillSendsNoAlerts(t *testing.T) {
 		}
 		b := restoreAs(t, alerting("b"), start(t, config(t, "a"), nil), true)
 		c := start(t, alerting("c"), b)
-		if s := must(c.Status(t.Context())); !slices.ContainsFunc(s.Warnings, func(p node.Problem) bool { return p.Code == "drill" }) {
+		if s := must(c.Status(t.Context())); !slices.ContainsFunc(s.Warnings, func(p record.Finding) bool { return p.Code == "drill" }) {
 			t.Errorf("got the warnings %v, want that of a drill", s.Warnings)
 		}
 		time.Sleep(time.Minute)

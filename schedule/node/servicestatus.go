@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
@@ -139,9 +140,12 @@ func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 			s.judgeWays(service, faults)
 		}
 		for _, n := range service.problems {
-			all = distinct.Append(all, n) // the ports of an address share its problem
+			n.Frontends = []unit.Frontend{service.Frontend}
+			all = merge(all, n) // the ports of an address share its problem
 		}
-		all = distinct.Append(all, service.warnings...)
+		for _, n := range service.warnings {
+			all = merge(all, n)
+		}
 	}
 	for _, m := range s.Machines {
 		if m.Traffic == nil || m.Traffic.Proxy == "" {
@@ -154,6 +158,22 @@ func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 		}
 	}
 	return slices.Concat(all, s.leaseWarnings(), solewriter.Findings(s.Fleet.Units))
+}
+
+// merge appends a finding. If the list has it already, merge adds only its frontends.
+func merge(all []record.Finding, n record.Finding) []record.Finding {
+	i := slices.IndexFunc(all, func(other record.Finding) bool { return isSame(n, other) })
+	if i < 0 {
+		return append(all, n)
+	}
+	all[i].Frontends = distinct.Append(all[i].Frontends, n.Frontends...)
+	return all
+}
+
+// isSame reports whether two findings differ at most in their frontends.
+func isSame(a, b record.Finding) bool {
+	hasSameWords := a.Message() == b.Message() && a.Advice == b.Advice
+	return hasSameWords && status.IDOf(a) == status.IDOf(b) && a.Problem == b.Problem
 }
 
 func (s *ServiceStatus) fail(kind record.FindingCode, text, advice string) {

@@ -37,7 +37,7 @@ import (
 // Status is the state of the cluster, as one machine sees it. Its texts can contain control characters.
 type Status struct {
 	// Problems is empty if everything runs as desired. Warnings need no action at once.
-	Problems, Warnings []Problem
+	Problems, Warnings []record.Finding
 	// Machines are in the order of joining.
 	Machines []MachineStatus
 	// Timing is the last known timing of the cluster, see [Client.SetTiming].
@@ -99,7 +99,7 @@ type Report struct {
 	V3 *mvcc.Status `json:",omitempty"`
 	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
 	Conditions record.Conditions `json:",omitempty"`
-	Warnings   []Problem         `json:",omitempty"`
+	Warnings   Warnings          `json:",omitempty"`
 	// StoreDamage is the reason why the member cannot run with its data, see [cluster.Node.Damaged].
 	StoreDamage string `json:",omitempty"`
 	// Integrity is zero on a spare.
@@ -247,7 +247,7 @@ func (s Status) machineProblems() (all []record.Finding) {
 			all = append(all, machineProblem(code.VersionTooOld, m.Name, text, "Run: strake upgrade --only "+m.Name))
 		}
 		isExplained := func(n record.Finding) bool { return s.explainsFailure(m, n) }
-		all = append(all, slices.DeleteFunc(m.failures(), isExplained)...)
+		all = append(all, slices.DeleteFunc(m.Problems(), isExplained)...)
 	}
 	return append(all, s.outdatedProblems()...)
 }
@@ -280,12 +280,7 @@ func (s Status) storeProblem() record.Finding {
 }
 
 // Problems returns a problem for each failure in the report.
-func (m MachineStatus) Problems() (all []Problem) {
-	all, _ = splitFindings(m.failures())
-	return all
-}
-
-func (m MachineStatus) failures() (all []record.Finding) {
+func (m MachineStatus) Problems() (all []record.Finding) {
 	advice := map[Part]string{}
 	for _, p := range new(Config).parts() {
 		advice[p.name] = p.advice

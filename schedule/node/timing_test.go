@@ -110,7 +110,7 @@ func (c *farCluster) awaitGreen(i int) (s node.Status) {
 	ctx := limited(c.on(i))
 	err := wait.Until(ctx, func() (err error) {
 		if s, err = c.nodes[i].Status(ctx); len(s.Problems) > 0 {
-			err = errors.New(s.Problems[0].What)
+			err = errors.New(s.Problems[0].Message())
 		}
 		return err
 	})
@@ -395,7 +395,7 @@ func TestTheSettingsOfAMachineWinOverTheTiming(t *testing.T) {
 		if want := []string{"{20s 1m0s 1m0s 1.25s}", "{20s 10s 4s 1.25s}", "{20s 40s 40s 5s}"}; !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
-		if w := s.Warnings; len(w) != 1 || w[0].Code != code.TimingOverridden || !strings.HasSuffix(w[0].What, ": machine.ttl, machine.dead-after") {
+		if w := s.Warnings; len(w) != 1 || w[0].Code != code.TimingOverridden || !strings.HasSuffix(w[0].Message(), ": machine.ttl, machine.dead-after") {
 			t.Errorf("got the warnings %v, want one about two keys of b", w)
 		}
 	})

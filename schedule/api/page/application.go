@@ -55,10 +55,7 @@ func applicationPath(name string) string {
 
 // judgeApplications is the default of Status.Applications.
 func (s *snapshot) judgeApplications() []api.Application {
-	v := applications.View{Overview: s.Overview, Volumes: s.volumes}
-	for _, n := range s.Findings {
-		v.Findings = append(v.Findings, api.Finding{Code: n.Code, Subject: n.Subject, Machine: n.Machine, Text: n.Text, Advice: n.Advice, Problem: n.Problem})
-	}
+	v := applications.View{Overview: s.Overview, Volumes: s.volumes, Findings: s.Findings}
 	for _, m := range s.Machines {
 		if m.Down {
 			v.Silent = append(v.Silent, m.ID)
@@ -134,7 +131,7 @@ func (s *snapshot) applicationRow(a api.Application, loggedIn bool) applicationR
 		}
 		r := rolloutRow{Unit: u.Name, State: u.Rollout.State, Message: u.Rollout.Message}
 		if r.Message != "" && !loggedIn {
-			r.Message = "log in to read the reason"
+			r.Message = hiddenReason
 		}
 		row.Rollouts = append(row.Rollouts, r)
 		if r.State == record.RolloutFailed && len(row.Works.Notes) == 0 {
@@ -171,7 +168,7 @@ func survivalCell(s api.Survival, loggedIn bool) cell {
 	c := cell{Tone: cmp.Or(tones[s.Outcome], busy), Text: s.String()}
 	for _, caveat := range s.Caveats {
 		if !loggedIn && caveat.Detail != "" {
-			caveat.Detail = "log in to read the reason"
+			caveat.Detail = hiddenReason
 		}
 		c.Notes = append(c.Notes, caveat.String())
 	}
@@ -222,8 +219,7 @@ func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal 
 		Timeline:       s.timeline(func(name string) bool { return slices.Contains(a.Units, name) }, loggedIn),
 	}
 	for _, f := range a.Findings {
-		n := record.Finding{Code: f.Code, Subject: f.Subject, Machine: f.Machine, Text: f.Text, Advice: f.Advice, Problem: f.Problem}
-		v.Notices = append(v.Notices, s.findingOf(n, loggedIn))
+		v.Notices = append(v.Notices, s.findingOf(f, loggedIn))
 	}
 	var rows []unitRow
 	for _, u := range units {

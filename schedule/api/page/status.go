@@ -14,7 +14,8 @@ import (
 
 // Status is the state of a cluster, in the words that the page shows.
 type Status struct {
-	// Findings are all problems and warnings. The page adds none from Overview.
+	// Findings are all problems and warnings. The page adds none from Overview. A reader without a login sees
+	// only the texts of the codes in docs/findings.md.
 	Findings []record.Finding
 	// Machines lists the machines, also if they are down. The page adds each machine that only Overview has.
 	Machines []Machine
@@ -49,8 +50,8 @@ type Machine struct {
 	Witness bool
 	// Down is true if the machine does not respond. The page then does not ask for its usage.
 	Down bool
-	// Problems has a line for each part of the machine that has failed.
-	Problems []string
+	// Problems has a finding for each part of the machine that has failed.
+	Problems []record.Finding
 }
 
 // System is the operating system of a machine.

@@ -97,9 +97,10 @@ type card struct {
 	StateTone, Tone tone
 	Metadata        map[string]string
 	// Scheduling is the machine's state in the registry, or "" if it is not registered.
-	Scheduling string
-	Bars       []bar
-	Units      folded[placedUnit]
+	Scheduling   string
+	ProblemLines []string
+	Bars         []bar
+	Units        folded[placedUnit]
 }
 
 // placedUnit is a unit on one machine.
@@ -139,7 +140,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	loggedIn := role != ""
 	v := clusterView{
 		MayChange: role.Allows(api.RoleOperate), Filter: filter, UnitCount: len(s.Overview.Units),
-		snapshot: s, LoggedIn: loggedIn, Cards: s.cards(), HasIndex: len(s.Machines) > manyMachines,
+		snapshot: s, LoggedIn: loggedIn, Cards: s.cards(loggedIn), HasIndex: len(s.Machines) > manyMachines,
 		Timeline: s.timeline(func(string) bool { return true }, loggedIn), VolumesErr: s.volumesErr,
 	}
 	v.Rows, v.OtherServices = s.applicationRows(loggedIn)
@@ -215,7 +216,7 @@ func (s *snapshot) unit(name string) *record.UnitSummary {
 	return &s.Overview.Units[i]
 }
 
-func (s *snapshot) cards() (all []card) {
+func (s *snapshot) cards(loggedIn bool) (all []card) {
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
 	units, reserved := map[string][]placedUnit{}, map[string]usage.Amounts{}
@@ -234,7 +235,11 @@ func (s *snapshot) cards() (all []card) {
 				units[m.ID] = append(units[m.ID], s.placedUnit(name, record.Verdict{Kind: record.Unknown, Machine: m.ID}))
 			}
 		}
-		all = append(all, s.card(m, units[m.ID], reserved[m.ID]))
+		c := s.card(m, units[m.ID], reserved[m.ID])
+		for _, n := range m.Problems {
+			c.ProblemLines = append(c.ProblemLines, s.findingOf(n, loggedIn).Text)
+		}
+		all = append(all, c)
 	}
 	sortByUrgency(all, func(c card) (tone, string) { return c.Tone, c.Name })
 	return all
@@ -331,8 +336,8 @@ func (s *snapshot) timeline(selects func(unit string) bool, loggedIn bool) timel
 		if !selects(e.Unit) || len(all) == maxEvents {
 			continue
 		}
-		if !loggedIn && eventQuotesFile(e) {
-			e.Text = hideReason(e.Text)
+		if !loggedIn {
+			e.Text = publicText(e)
 		}
 		row := event{Event: e, Clock: e.Time.Local().Format(time.TimeOnly)}
 		if day := e.Time.Local().Format("Monday, " + time.DateOnly); day != above {
@@ -400,8 +405,10 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
 		Explanation: full.String(), Timeline: s.timeline(func(other string) bool { return other == name }, loggedIn), Volumes: s.volumeRows(volumes),
 	}
-	if !loggedIn && verdictQuotesFile(u.Verdict) {
-		v.Problem = hideReason(v.Problem)
+	if !loggedIn && u.Problem != "" {
+		n := publicPart(s.Overview.ProblemOf(*u))
+		n.Unit = "" // the title has it
+		v.Problem = n.Message()
 	}
 	file, _ := u.File.SplitFiles()
 	v.File = unittext.Hide(file)

@@ -59,16 +59,25 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 	cfg.Status = func(ctx context.Context) (s page.Status) {
 		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
 		for _, code := range []record.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
-			s.Findings = append(s.Findings, record.Finding{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
+			s.Findings = append(s.Findings, record.Finding{Code: code, Subject: "web.service", Text: "in other words", Reason: "hunter2"})
 		}
+		for _, code := range []record.FindingCode{"", "of-a-later-version"} {
+			s.Findings = append(s.Findings, record.Finding{Code: code, Text: "hunter2", Reason: "hunter2", Advice: "hunter2", Problem: true})
+		}
+		s.Findings = append(s.Findings, record.Finding{Code: "data-missing", Text: "waits", Reason: "/srv is missing", Problem: true})
+		s.Machines = []page.Machine{{ID: "m1", Name: "attic", Problems: []record.Finding{{Code: "of-a-later-version", Text: "hunter2"}}}}
 		return s
 	}
 	for _, kind := range []record.EventKind{record.EventMove, record.EventReboot, record.EventAlert} {
-		if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
+		if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: kind, Unit: "web.service", Text: "hunter2: hunter2", Problem: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	got := wantPage(t, page.New(cfg), http.StatusOK, "in other words: log in", "it went wrong: log in", "Code: rollout-failed")
+	if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: "of-a-later-version", Text: "hunter2"}); err != nil {
+		t.Fatal(err)
+	}
+	got := wantPage(t, page.New(cfg), http.StatusOK, "in other words: log in", "Code: rollout-failed", "Code: of-a-later-version",
+		"waits: /srv is missing", "failed move of web.service: log in", "event: log in")
 	if strings.Contains(got, "hunter2") {
 		t.Errorf("got\n%s", got)
 	}
@@ -194,10 +203,10 @@ func TestWithoutTheStoreThePageKeepsItsCardsAndClaimsNothing(t *testing.T) {
 
 func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 	cfg := oneMachine(t)
-	if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: record.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
+	if err := records(cfg).RecordEvent(t.Context(), record.Event{Kind: record.EventRollout, Text: "it has failed: confidential", Problem: true}); err != nil {
 		t.Fatal(err)
 	}
-	if got := wantPage(t, page.New(cfg), http.StatusOK, "the rollout has failed: log in"); strings.Contains(got, "confidential") {
+	if got := wantPage(t, page.New(cfg), http.StatusOK, "failed rollout: log in"); strings.Contains(got, "confidential") {
 		t.Errorf("a reader gets:\n%s", got)
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // A timeline has a character for each minute: "." is well, "x" has a problem, and "?" hides it. With "X" and
@@ -52,7 +53,7 @@ func TestOneMessageBeginsAProblemAndOneEndsIt(t *testing.T) {
 				}
 				check := alert.Check{Delay: tracker.After, IsHidden: func(code.ID) bool { return c == '?' }}
 				if c == 'x' || c == 'X' {
-					check.Problems = []alert.Problem{{ID: code.ID{Code: code.UnitDown, Subject: "web.service"}, What: fmt.Sprintf("web.service: crashes in a loop (%d restarts)", minute)}}
+					check.Problems = []record.Finding{{Code: code.UnitDown, Subject: "web.service", Text: fmt.Sprintf("web.service: crashes in a loop (%d restarts)", minute)}}
 				}
 				_, _ = tracker.Update(t.Context(), check)
 				time.Sleep(time.Minute)
@@ -92,7 +93,7 @@ func TestAReceiverThatIsDownRepeatsAndDelaysNothingAtTheOther(t *testing.T) {
 				}
 				check := alert.Check{Delay: tracker.After, Receivers: []string{"command", "webhook"}}
 				if c == 'x' || c == 'X' {
-					check.Problems = []alert.Problem{{ID: code.ID{Code: code.UnitDown}, What: "web.service: failed"}}
+					check.Problems = []record.Finding{{Code: code.UnitDown, Text: "web.service: failed"}}
 				}
 				_, _ = tracker.Update(t.Context(), check)
 				time.Sleep(time.Minute)
@@ -112,9 +113,9 @@ func TestAnAlertThatNamesNoReceiverCountsForAll(t *testing.T) {
 		Save: func(context.Context, string) error { return nil },
 		Send: func(context.Context, alert.Message) error { sent.Add(1); return nil },
 	}
-	open := []alert.Problem{{ID: code.ID{Code: code.UnitDown}, What: "a"}}
+	open := []record.Finding{{Code: code.UnitDown, Text: "a"}}
 	for _, step := range []struct {
-		problems []alert.Problem
+		problems []record.Finding
 		want     int32
 	}{{open, 0}, {nil, 2}} {
 		_, err := tracker.Update(t.Context(), alert.Check{Problems: step.problems, Receivers: []string{"command", "webhook"}})
@@ -136,7 +137,7 @@ func TestAWarningIsSentOnceAndHasNoEnd(t *testing.T) {
 			}
 			var check alert.Check
 			if c == 'w' {
-				check.Problems = []alert.Problem{{ID: code.ID{Code: code.DiskFilling}, What: fmt.Sprint("the disk fills: hour ", hour)}}
+				check.Problems = []record.Finding{{Code: code.DiskFilling, Text: fmt.Sprint("the disk fills: hour ", hour)}}
 			}
 			if _, err := tracker.Update(t.Context(), check); err != nil {
 				t.Fatal(err)
@@ -157,7 +158,7 @@ func TestAStoreThatTakesNoWritesRepeatsNoMessage(t *testing.T) {
 		Send: func(context.Context, alert.Message) error { sent++; return nil },
 	}
 	for range 3 {
-		if _, err := tracker.Update(t.Context(), alert.Check{Problems: []alert.Problem{{What: "a"}}}); err == nil || sent != 1 {
+		if _, err := tracker.Update(t.Context(), alert.Check{Problems: []record.Finding{{Text: "a"}}}); err == nil || sent != 1 {
 			t.Fatalf("got %d messages and %v, want 1 and the error", sent, err)
 		}
 	}
@@ -169,7 +170,7 @@ func TestTextIsDataAndAnErrorHidesTheURL(t *testing.T) {
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "out")
 	r := alert.Receiver{URL: server.URL + "/secret", Command: `{ echo "$STRAKE_ALERT_CODES $STRAKE_ALERT_TEXT"; head -c 8; } >>` + file}
-	m := alert.NewMessage(alert.StatusProblem, alert.Problem{ID: code.ID{Code: code.UnitDown}, What: "'$(echo a)\"\x00\x1b[2J\nmore"})
+	m := alert.NewMessage(alert.StatusProblem, record.Finding{Code: code.UnitDown, Text: "'$(echo a)\"\x00\x1b[2J\nmore"})
 	for _, step := range []struct {
 		status int32
 		want   string

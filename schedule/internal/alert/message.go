@@ -3,9 +3,13 @@ package alert
 import (
 	"fmt"
 	"strings"
+	"time"
 	"unicode"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // The values of Message.Status.
@@ -25,16 +29,36 @@ const (
 // Message is the JSON body of a call.
 type Message struct {
 	// Text has a line for each problem, and no other control characters.
-	Text     string    `json:"text"`
-	Status   string    `json:"status"`
-	Machine  string    `json:"machine"`
-	Problems []Problem `json:"problems"`
+	Text     string `json:"text"`
+	Status   string `json:"status"`
+	Machine  string `json:"machine"`
+	Problems []item `json:"problems"`
 	// To is one of Check.Receivers.
 	To string `json:"-"`
 }
 
-// NewMessage returns a message without a Machine.
-func NewMessage(status string, problems ...Problem) Message {
+// item is the JSON of a finding in a message, and in the saved state.
+type item struct {
+	code.ID
+	What   string    `json:"what"`
+	Advice string    `json:"advice,omitempty"`
+	Since  time.Time `json:"since"`
+}
+
+func itemOf(n record.Finding, since time.Time) item {
+	return item{ID: status.IDOf(n), What: n.Message(), Advice: n.Advice, Since: since}
+}
+
+// NewMessage returns a message about findings that begin now. It has no Machine.
+func NewMessage(status string, findings ...record.Finding) Message {
+	var problems []item
+	for _, n := range findings {
+		problems = append(problems, itemOf(n, time.Now().UTC()))
+	}
+	return newMessage(status, problems)
+}
+
+func newMessage(status string, problems []item) Message {
 	label := map[string]string{StatusProblem: "Problem", StatusWarning: "Warning", StatusResolved: "Resolved", StatusTest: "Test"}[status]
 	var lines []string
 	for _, p := range problems[:min(len(problems), maxLines)] {

@@ -11,15 +11,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/record"
 )
-
-// Problem is a finding in the form of a message.
-type Problem struct {
-	code.ID
-	What   string    `json:"what"`
-	Advice string    `json:"advice,omitempty"`
-	Since  time.Time `json:"since"`
-}
 
 // Tracker decides when to send a message. One goroutine uses it. Each fault takes this path, for each
 // receiver on its own:
@@ -49,7 +42,7 @@ type Tracker struct {
 type entries map[code.ID]entry
 
 type entry struct {
-	Problem
+	item
 	Due  bool      `json:"due,omitempty"`
 	Sent bool      `json:"sent,omitempty"`
 	Gone time.Time `json:"gone,omitzero"`
@@ -57,7 +50,7 @@ type entry struct {
 
 // Check is one look at the cluster.
 type Check struct {
-	Problems []Problem // without Since
+	Problems []record.Finding
 	// Receivers has their names. A new one gets the open problems. Default: one without a name.
 	Receivers []string
 	// Delay is the time for which a problem must last.
@@ -146,13 +139,13 @@ func (t *Tracker) advance(all entries, c Check) (begun, ended []code.ID, next ti
 		}
 		return !at.After(now)
 	}
-	present := map[code.ID]Problem{}
-	for _, p := range slices.Backward(c.Problems) {
+	present := map[code.ID]item{}
+	for _, n := range slices.Backward(c.Problems) {
+		p := itemOf(n, now)
 		fault := p.Fault()
 		present[fault] = p
 		if all[fault].Since.IsZero() {
-			p.Since = now
-			all[fault] = entry{Problem: p}
+			all[fault] = entry{item: p}
 		}
 	}
 	for _, fault := range slices.SortedFunc(maps.Keys(all), code.Compare) {
@@ -165,7 +158,7 @@ func (t *Tracker) advance(all entries, c Check) (begun, ended []code.ID, next ti
 			e.Gone = time.Time{}
 			if !e.Due && isPast(e.Since.Add(c.Delay)) {
 				p.Since = e.Since
-				e.Problem = p
+				e.item = p
 				e.Due = true
 			}
 		case !e.Due:
@@ -188,11 +181,11 @@ func (t *Tracker) advance(all entries, c Check) (begun, ended []code.ID, next ti
 }
 
 func (all entries) message(to, status string, faults []code.ID) Message {
-	var problems []Problem
+	var problems []item
 	for _, fault := range faults {
-		problems = append(problems, all[fault].Problem)
+		problems = append(problems, all[fault].item)
 	}
-	m := NewMessage(status, problems...)
+	m := newMessage(status, problems)
 	m.To = to
 	return m
 }

@@ -65,8 +65,8 @@ type Config struct {
 type View struct {
 	// With NoQuorum, Problems has only the lost quorum, or nothing if another machine reports it.
 	NoQuorum  bool
-	Problems  []Problem
-	Warnings  []Problem
+	Problems  []record.Finding
+	Warnings  []record.Finding
 	Rebooting bool
 	IsHidden  func(fault code.ID) bool // see Check
 }

@@ -22,7 +22,7 @@ import (
 type View struct {
 	Overview status.Overview
 	Volumes  []record.Volume
-	Findings []api.Finding
+	Findings []record.Finding
 	// Voters are the voting members of the store. Without them, no application gets SurvivesYes.
 	Voters []Voter
 	// Silent has the IDs of the machines that do not answer, but may still be registered.
@@ -216,7 +216,7 @@ func (j *judge) entrancesOf(a api.Application) []unit.Frontend {
 	return all
 }
 
-func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
+func isAboutSite(f record.Finding, sites []unit.Frontend) bool {
 	return slices.ContainsFunc(sites, func(site unit.Frontend) bool {
 		isAboutName := site.Host != "" && f.Subject == unit.Frontend{Host: site.Host}.String() && code.Of(f.Code).IsAboutCertificate
 		return isAboutName || f.Subject == site.String() || slices.Contains(f.Frontends, site)
@@ -224,12 +224,12 @@ func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
 }
 
 // hampersProxy reports whether a machine may fail the clients of each name. Such a finding stands in for those of the sites.
-func hampersProxy(f api.Finding) bool {
+func hampersProxy(f record.Finding) bool {
 	isFirewall := f.Code == code.PartFailed && f.Subject == "firewall"
 	return isFirewall || code.Of(f.Code).HampersProxy
 }
 
-func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
+func (j *judge) findingsOf(a api.Application) (all []record.Finding) {
 	subjects := map[string]bool{}
 	for _, name := range a.Units {
 		subjects[name] = true
@@ -265,7 +265,7 @@ func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Heal
 		return h
 	}
 	for _, u := range units {
-		isChanging := slices.ContainsFunc(a.Findings, func(f api.Finding) bool { return f.Code == code.UnitChanging && f.Subject == u.Name })
+		isChanging := slices.ContainsFunc(a.Findings, func(f record.Finding) bool { return f.Code == code.UnitChanging && f.Subject == u.Name })
 		worsen(&h, j.healthOfUnit(u, isChanging))
 	}
 	if slices.ContainsFunc(a.Sites, hasHost) && j.proxy.Name != "" && j.working[j.proxy.Name] == nil {
@@ -351,7 +351,7 @@ func (j *judge) backupOf(a api.Application) api.BackupAge {
 		}
 	}
 	b.IsCurrent = b.IsCurrent && !b.IsOff && !b.Time.IsZero()
-	b.IsFailing = b.IsFailing || slices.ContainsFunc(a.Findings, func(f api.Finding) bool { return f.Code == code.BackupOld })
+	b.IsFailing = b.IsFailing || slices.ContainsFunc(a.Findings, func(f record.Finding) bool { return f.Code == code.BackupOld })
 	return b
 }
 

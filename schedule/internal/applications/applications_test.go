@@ -236,7 +236,7 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 		}
 	}
 	want("shop: yes ()")
-	for finding, rows := range map[*api.Finding]string{
+	for finding, rows := range map[*record.Finding]string{
 		{Code: "site-failing", Subject: "https://shop.example.com", Problem: true}:                     "shop: no (https://shop.example.com: site-failing)",
 		{Code: "site-failing", Subject: "https://other.example.com", Problem: true}:                    "shop: yes ()",
 		{Code: "service-failed", Subject: "10.0.0.9:80", Machine: "m1", Problem: true}:                 "shop: partly (10.0.0.9:80: service-failed)",
@@ -246,13 +246,13 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 		{Code: "backup-old", Subject: "rows", Problem: true}:                                           "shop: yes ()",
 		{Code: "machine-unreachable", Subject: "db.container", Machine: "db.container", Problem: true}: "shop: yes ()",
 	} {
-		e.view.Findings = []api.Finding{*finding}
+		e.view.Findings = []record.Finding{*finding}
 		want(rows)
 	}
 	e.view.Findings = nil
 	e.publish("web@m1.container", "failed")
 	want("shop: partly (web@m1.container: failing)")
-	e.view.Findings = []api.Finding{{Code: "unit-changing", Subject: "web@m1.container"}}
+	e.view.Findings = []record.Finding{{Code: "unit-changing", Subject: "web@m1.container"}}
 	want("shop: updating (web@m1.container)")
 	e.view.Findings = nil
 	e.publish("web@m2.container", "failed")

@@ -18,16 +18,44 @@ func (o Overview) Findings() (all []record.Finding) {
 	all = append(all, o.Notices[:first]...)
 	for _, u := range o.Units {
 		if u.Problem != "" {
-			all = append(all, record.Finding{
-				Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
-				Subject: u.Name,
-				Text:    u.Name + ": " + u.Problem,
-				Advice:  cmp.Or(lostDataAdvice(o.Layout, u.Name), unitAdvice(u)),
-				Problem: true,
-			})
+			all = append(all, o.ProblemOf(u))
 		}
 	}
 	return append(all, o.Notices[first:]...)
+}
+
+// IDOf returns the identity of a finding.
+func IDOf(n record.Finding) code.ID {
+	return code.ID{Code: string(n.Code), Subject: n.Subject, Machine: n.Machine}
+}
+
+// ProblemOf returns the finding for a unit that has a Problem.
+func (o Overview) ProblemOf(u record.UnitSummary) record.Finding {
+	n := record.Finding{
+		Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
+		Subject: u.Name,
+		Unit:    u.Name,
+		Text:    u.Problem,
+		Advice:  cmp.Or(lostDataAdvice(o.Layout, u.Name), unitAdvice(u)),
+		Problem: true,
+	}
+	if u.Verdict.Cause == record.CauseLoad {
+		load := o.loadFailure(u)
+		n.Text = load.Text
+		n.Reason = load.Reason
+	}
+	return n
+}
+
+// loadFailure returns the Text and the Reason for a unit that its machine does not load.
+func (o Overview) loadFailure(u record.UnitSummary) record.Finding {
+	machine := o.MachineName(u.Verdict.Machine)
+	n := record.Finding{Text: machine + " cannot load it", Reason: u.Verdict.Detail}
+	if u.WorstState().Run.Data.Volume != "" {
+		u.Verdict.Detail = ""
+		n.Text = u.Verdict.On(machine)
+	}
+	return n
 }
 
 // lostDataAdvice returns the ways out for a unit that waits for a machine that is down, because only that machine

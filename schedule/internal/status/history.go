@@ -17,22 +17,22 @@ import (
 
 // recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
 func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []record.Finding) {
-	warn := func(kind record.FindingCode, advice, format string, args ...any) {
-		all = append(all, record.Finding{Code: kind, Subject: u.Name, Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice})
+	warn := func(kind record.FindingCode, advice, text, reason string) {
+		all = append(all, record.Finding{Code: kind, Subject: u.Name, Text: u.Name + " " + text, Reason: reason, Advice: advice})
 	}
 	journal := "On that machine, see: journalctl -u " + cmp.Or(u.Profile.Service, u.Name)
 	switch m := u.LastMove(record.MoveHeal); {
 	case m.Phase == "" || m.Units[0] != u.Name || m.Hash != u.Hash.String() || u.DesiredState != record.Launched:
 	case u.Verdict.OK && m.Phase == record.MoveComplete && u.Machine == m.To:
-		warn(code.UnitHealed, journal, "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
+		warn(code.UnitHealed, journal, "kept failing on "+l.MachineName(m.From)+", and was moved to "+l.MachineName(m.To), "")
 	case !u.Verdict.OK && m.Rounds > 0 && u.Verdict.Kind != record.Unknown && u.Verdict.Kind != record.Unplaced:
-		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often: %s", cmp.Or(m.Message, "it has failed on each machine"))
+		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often", cmp.Or(m.Message, "it has failed on each machine"))
 	}
 	if m := u.LastMove(record.MoveDrain); u.IsSentBack() && m.Units[0] == u.Name && l.Machines[m.From].State == schedule.Draining {
-		warn(code.UnitNotDrained, "Drain again when it can work elsewhere. See: fleetctl cat "+u.Name, "stays on %s: %s", l.MachineName(m.From), m.Message)
+		warn(code.UnitNotDrained, "Drain again when it can work elsewhere. See: fleetctl cat "+u.Name, "stays on "+l.MachineName(m.From), m.Message)
 	}
 	if m := u.LastMove(record.MoveReturn); m.Phase == record.MoveFailed && !m.Dismissed && m.Units[0] == u.Name {
-		warn(code.UnitNotReturned, journal, "could not return to %s after its drain: %s", l.MachineName(m.To), m.Message)
+		warn(code.UnitNotReturned, journal, "could not return to "+l.MachineName(m.To)+" after its drain", m.Message)
 	}
 	r := u.Rollout
 	if r == nil || r.State != record.RolloutFailed || u.DesiredState != record.Launched {
@@ -50,9 +50,9 @@ func recentWork(l *layout.Layout, u record.UnitSummary, now time.Time) (all []re
 		return m.Hash == r.New && m.Name != u.Name && m.DesiredState == record.Launched
 	}
 	if i := slices.IndexFunc(l.Sorted, isAhead); i >= 0 && r.New != r.Old {
-		warn(code.RolloutFailed, advice, "has an older file than %s, because its rollout has failed", l.Sorted[i].Name)
+		warn(code.RolloutFailed, advice, "has an older file than "+l.Sorted[i].Name+", because its rollout has failed", "")
 	} else if now.Sub(r.Failed) < 24*time.Hour {
-		warn(code.RolloutFailed, advice, "has its previous file: %s", r.Message)
+		warn(code.RolloutFailed, advice, "has its previous file", r.Message)
 	}
 	return all
 }

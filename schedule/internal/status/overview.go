@@ -51,8 +51,8 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 		s.States = slices.DeleteFunc(states[m.Name], func(s record.UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == record.CauseOutdated: // the problem of the machine stands for its units
-		case s.Verdict.Cause == record.CauseLoad && s.WorstState().Run.Data.Volume == "":
-			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
+		case s.Verdict.Cause == record.CauseLoad:
+			s.Problem = o.loadFailure(s).Message()
 		case s.Verdict.Cause == record.CauseExit:
 			failed := s.WorstState()
 			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
@@ -73,7 +73,9 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 			o.Notices = append(o.Notices, record.Finding{
 				Code:    code.UnitNoStandby,
 				Subject: m.Name,
-				Text:    m.Name + ": no second machine can take it: " + s.NoStandby,
+				Unit:    m.Name,
+				Text:    "no second machine can take it",
+				Reason:  s.NoStandby,
 				Advice:  "It would not survive its machine. Give a second machine what it lacks",
 			})
 		}

@@ -93,7 +93,8 @@ func (o *Overview) excuseWork(now time.Time) {
 		o.Notices = append(o.Notices, record.Finding{
 			Code:    code.UnitChanging,
 			Subject: u.Name,
-			Text:    fmt.Sprintf("%s: %s is running; the unit %s", u.Name, whose, cmp.Or(u.Verdict.Reason, "is "+string(u.Verdict.Kind))),
+			Unit:    u.Name,
+			Text:    fmt.Sprintf("%s is running; the unit %s", whose, cmp.Or(u.Verdict.Reason, "is "+string(u.Verdict.Kind))),
 			Advice:  "Wait. See: fleetctl status " + u.Name,
 		})
 	}

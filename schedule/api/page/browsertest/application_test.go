@@ -13,7 +13,6 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/record"
@@ -119,7 +118,7 @@ func newShops(t *testing.T) *shops {
 		}
 		return nil
 	}))
-	must(0, c.reg.RecordEvent(ctx, record.Event{Time: c.begin.Add(-20 * time.Minute), Unit: "web.container", Text: "the rollout of web.container is complete"}))
+	must(0, c.reg.RecordEvent(ctx, record.Event{Time: c.begin.Add(-20 * time.Minute), Kind: record.EventRollout, Unit: "web.container", Text: "the rollout of web.container is complete"}))
 	return c
 }
 
@@ -138,11 +137,8 @@ func (c *shops) status(ctx context.Context) page.Status {
 		})
 	}
 	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n record.Finding) bool { return n.Code != "copy-behind" })...)
-	view := applications.View{Overview: s.Overview}
+	view := applications.View{Overview: s.Overview, Findings: s.Findings}
 	view.Volumes, _ = c.reg.Volumes(ctx) // it fails only if the browser has left
-	for _, n := range s.Findings {
-		view.Findings = append(view.Findings, api.Finding{Code: n.Code, Subject: n.Subject, Machine: n.Machine, Text: n.Text, Advice: n.Advice, Problem: n.Problem})
-	}
 	for _, m := range c.machines {
 		view.Voters = append(view.Voters, applications.Voter{MachineID: m.ID, IsHealthy: true})
 	}

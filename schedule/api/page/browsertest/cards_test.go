@@ -171,7 +171,12 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 			if m.State, m.Down = "unreachable", true; m.Role == "member" {
 				m.Role = "member (down)"
 			}
-			s.Findings = append(s.Findings, record.Finding{Text: m.Name + " does not respond: timeout", Advice: "Check its power and its network.", Problem: true})
+			s.Findings = append(s.Findings, record.Finding{
+				Code:    "machine-unreachable",
+				Text:    m.Name + " does not respond: timeout",
+				Advice:  "Check its power and its network.",
+				Problem: true,
+			})
 		}
 		if s.StoreErr != nil {
 			m.Role = "-"
@@ -179,7 +184,7 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 	}
 	for _, u := range s.Overview.Units {
 		if u.Problem != "" {
-			s.Findings = append(s.Findings, record.Finding{Code: "unit-down", Subject: u.Name, Text: u.Name + ": " + u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
+			s.Findings = append(s.Findings, record.Finding{Code: "unit-down", Subject: u.Name, Unit: u.Name, Text: u.Problem, Advice: "See: fleetctl status " + u.Name, Problem: true})
 		}
 	}
 	return s
