@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 // UserData is the content of a machine's user-data.
@@ -45,7 +46,7 @@ func Read(data []byte, a Addresses) (*UserData, error) {
 		case userdata.KindScript:
 			// Only the first line decides, because a script with LF may contain binary data.
 			if first, _, _ := strings.Cut(text, "\n"); strings.Contains(first, "\r") {
-				text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+				text = plaintext.UnixLines(text)
 			}
 			u.Scripts = append(u.Scripts, text)
 		default:

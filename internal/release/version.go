@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 const versionPattern = `[0-9]+(?:\.[0-9]+)*`
@@ -86,7 +88,7 @@ func Configured(root string) (server, group string, err error) {
 // readVariables adds the lines NAME=VALUE of a file to vars.
 func readVariables(path string, vars map[string]string) error {
 	text, err := os.ReadFile(path)
-	for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
+	for line := range strings.Lines(plaintext.TrimBOM(string(text))) {
 		if name, value, ok := strings.Cut(line, "="); ok {
 			vars[strings.TrimSpace(name)] = strings.Trim(strings.TrimSpace(value), `"'`)
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 // This file keeps the meaning of files that were written for a user's rootless Podman.
@@ -118,7 +119,7 @@ func parseEnvironment(text string, variables map[string]string) (invalid []int) 
 			return known
 		})
 	}
-	for i, line := range strings.Split(strings.TrimPrefix(text, "\uFEFF"), "\n") {
+	for i, line := range strings.Split(plaintext.TrimBOM(text), "\n") {
 		line = strings.TrimSpace(line)
 		m := assignment.FindStringSubmatch(line)
 		if m == nil || strings.ContainsAny(line, "\r\x00") {

@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 // maxBundle is the maximum size in bytes of all files that a unit refers to.
@@ -374,7 +375,7 @@ func (b *bundler) addPath(name, file string, mounted bool) error {
 			text, err = fs.ReadFile(b.dir, file)
 		}
 		if b.files[name] = string(text); !mounted {
-			b.files[name] = strings.TrimPrefix(string(text), byteOrderMark)
+			b.files[name] = plaintext.TrimBOM(string(text))
 		}
 	}
 	if mounted {

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-const byteOrderMark = "\uFEFF"
 
 // index finds unit files and drop-ins by name. As for Podman, their directory does not matter.
 type index struct {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 // Split unpacks a .quadlets file: several Quadlet files, separated by "---" lines. Each part names
@@ -46,7 +47,7 @@ func split(dir fs.FS, name string) (parts []*source, err error) {
 		return nil, err
 	}
 	line := 0
-	unix := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(text), byteOrderMark))
+	unix := plaintext.Normalize(string(text))
 	for _, part := range separator.Split("\n"+unix, -1) {
 		where := fmt.Sprintf("%s: part at line %d", name, max(line, 1))
 		file, suffix := partName(part)

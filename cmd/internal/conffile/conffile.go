@@ -5,6 +5,8 @@ import (
 	"errors"
 	"regexp"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/plaintext"
 )
 
 // Line is a line that is not empty, a comment or a section header.
@@ -31,7 +33,7 @@ func Parse(text, trailing string) ([]Line, error) {
 	}
 	var lines []Line
 	section := ""
-	for i, text := range strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), "\n") {
+	for i, text := range strings.Split(plaintext.UnixLines(text), "\n") {
 		text = strings.TrimSpace(strings.TrimLeft(text, "\ufeff")) // joined files have a mark in the middle
 		if text == "" || text[0] == '#' || text[0] == ';' {
 			continue
