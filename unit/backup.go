@@ -15,8 +15,7 @@ const (
 	BackupAll = "all"
 )
 
-// backups reads Pool=, Backup= and NoBackup=. It runs after copies.
-func (r *optionReader) backups(o *Options) {
+func (r *optionReader) pool(o *Options) {
 	for _, v := range r.newValues("Pool") {
 		o.AutoPool = v.text == PoolAuto
 		o.NoPool = slices.Contains(noWords, strings.ToLower(v.text))
@@ -27,6 +26,9 @@ func (r *optionReader) backups(o *Options) {
 			r.fail(v, "contradicts Copies=%d", o.Copies)
 		}
 	}
+}
+
+func (r *optionReader) backup(o *Options) {
 	for _, v := range r.newValues("Backup") {
 		if o.NoCopies {
 			r.fail(v, "contradicts Copies=0")
@@ -36,6 +38,9 @@ func (r *optionReader) backups(o *Options) {
 		}
 		o.Backup = append(o.Backup, v.text)
 	}
+}
+
+func (r *optionReader) noBackup(o *Options) {
 	for _, v := range r.newValues("NoBackup") {
 		if o.Copies > 0 {
 			r.fail(v, "contradicts Copies=%d, which covers all volumes: mount the folder with :ro", o.Copies)

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/strakeproject/strake/internal/level"
 )
 
 // maxCopies is the largest value of Copies=.
@@ -28,17 +30,16 @@ func without(f *File, match func(key string) bool) *File {
 func checkCopiesLevel(f *File, clusterLevel int) error {
 	r := optionReader{file: f}
 	for _, v := range r.values([]string{"Copies"}) {
-		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < defaultsLevel {
-			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", defaultsLevel, clusterLevel)
+		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < level.SafeDefaults {
+			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
 			return r.err
 		}
 	}
 	return nil
 }
 
-// copies reads Copies= and Failover=.
 func (r *optionReader) copies(o *Options) {
-	o.Copies, o.Failover = r.number("Copies", 0, maxCopies), r.duration("Failover")
+	o.Copies = r.number("Copies", 0, maxCopies)
 	for _, v := range r.newValues("Copies") {
 		o.NoCopies = o.Copies == 0
 		switch p := ProfileOf(string(r.name), r.file); {
@@ -51,6 +52,10 @@ func (r *optionReader) copies(o *Options) {
 			r.fail(v, "needs Pin=first in a plain service")
 		}
 	}
+}
+
+func (r *optionReader) failover(o *Options) {
+	o.Failover = r.duration("Failover")
 	for _, v := range r.newValues("Failover") {
 		switch {
 		case o.Failover < MinLease || o.Failover > 7*24*time.Hour:

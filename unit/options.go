@@ -200,46 +200,15 @@ var (
 	globalKeys    = []string{"Global"}
 )
 
-// newKeys are the options that fleet 1.0 does not have.
-var newKeys = []string{
-	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
-	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
-	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
-	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom", "Copies", "Failover",
-	"Pool", "Backup", "NoBackup",
-	"Admit",
-	"PrivatePorts",
-	"Store",
-	"ImageCheck",
-}
-
-// These are the cluster levels that options need. kv.MaxLevel lists all levels.
-const (
-	// baseLevel is the lowest level of a cluster without machines of fleet 1.0.
-	baseLevel = 6
-	// defaultsLevel is the level of version 0.5.0.
-	defaultsLevel = 7
-)
-
-// keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{
-	"Untie": baseLevel, "Data": baseLevel, "Heal": baseLevel, "Once": baseLevel,
-	"AtMostOnce": baseLevel, "Expose": baseLevel, "Host": baseLevel, "DrainTimeout": baseLevel,
-	"Owner": baseLevel, "AllowFrom": baseLevel, "Copies": baseLevel, "Failover": baseLevel,
-
-	"Pool": defaultsLevel, "Backup": defaultsLevel, "NoBackup": defaultsLevel,
-	"Admit": defaultsLevel, "PrivatePorts": defaultsLevel, "Store": defaultsLevel, "ImageCheck": defaultsLevel,
-}
-
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. At each level it refuses
 // an invalid own image, which all machines would ignore.
 func CheckLevel(f *File, level int) error {
 	r := optionReader{file: f}
-	for _, key := range newKeys {
-		if keyLevels[key] > level {
-			for _, v := range r.values([]string{key}) {
-				r.fail(v, "needs cluster level %d, and the cluster has %d: upgrade all machines first", keyLevels[key], level)
+	for _, option := range newOptions {
+		if option.level > level {
+			for _, v := range r.values([]string{option.key}) {
+				r.fail(v, "needs cluster level %d, and the cluster has %d: upgrade all machines first", option.level, level)
 			}
 		}
 	}
@@ -283,17 +252,12 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	if err := o.checkFleetRules(); err != nil {
 		return Options{}, r.warnings, err
 	}
-	r.resources(&o)
-	r.ports(&o)
-	r.placement(&o)
-	r.podman(&o)
-	r.rollout(&o)
-	r.service(&o)
-	o.Admit = r.admit()
-	r.copies(&o)
-	r.backups(&o)
-	o.Secrets = r.secrets()
-	o.Store = r.store(o)
+	o.Limits = r.limits()
+	for _, option := range newOptions {
+		if option.read != nil {
+			option.read(&r, &o)
+		}
+	}
 	r.checkNewRules(o)
 	if r.err != nil {
 		return Options{}, r.warnings, r.err
@@ -381,7 +345,7 @@ func (r *optionReader) fail(v value, format string, args ...any) {
 
 // OptionNames returns the keys of [X-Fleet], with the old names that fleet accepts.
 func OptionNames() []string {
-	return slices.Concat([]string{"MachineID", "MachineOf", "MachineMetadata", "Conflicts"}, replacesKeys, globalKeys, newKeys,
+	return slices.Concat([]string{"MachineID", "MachineOf", "MachineMetadata", "Conflicts"}, replacesKeys, globalKeys, newKeys(),
 		machineIDKeys, machineOfKeys, metadataKeys, conflictsKeys)
 }
 
@@ -562,23 +526,19 @@ func (r *optionReader) newFields(key string) []value {
 	return list
 }
 
-// placement reads the options that influence the choice of the machine.
-func (r *optionReader) placement(o *Options) {
-	o.Priority = r.number("Priority", -maxPriority, maxPriority)
-	o.NotPreemptible = r.disabled("Preemptible")
-	o.NotMovable = r.disabled("Movable")
-	o.NoHeal = r.disabled("Heal")
-	o.Once = r.once()
-	r.spread(o)
+func (r *optionReader) spreadGroup(o *Options) {
 	for _, v := range r.newValues("SpreadGroup") {
 		o.SpreadGroup = v.text
 	}
-	o.MaxPerMachine = r.number("MaxPerMachine", 1, maxCount)
-	o.SoftConflicts = texts(r.newFields("SoftConflicts"))
+}
+
+func (r *optionReader) require(o *Options) {
 	for _, v := range r.newValues("Require") {
 		o.Require = append(o.Require, Condition{Text: v.text, Line: v.line})
 	}
-	o.Prefer = r.preferences()
+}
+
+func (r *optionReader) pin(o *Options) {
 	for _, v := range r.newValues("Pin") {
 		o.PinFirst = v.text == "first"
 		if !o.PinFirst && !slices.Contains(noWords, strings.ToLower(v.text)) {
@@ -587,17 +547,12 @@ func (r *optionReader) placement(o *Options) {
 	}
 }
 
-// rollout reads the options for the replacement of the unit's file.
-func (r *optionReader) rollout(o *Options) {
-	o.MaxUnavailable = r.number("MaxUnavailable", 1, maxCount)
+func (r *optionReader) healthCheck(o *Options) {
 	for line, text := range r.file.all(fleetSection, "HealthCheck") { // a command keeps its quotes
 		if o.HealthCheck = strings.TrimSpace(r.name.Expand(text)); o.HealthCheck == "" {
 			r.fail(value{key: "HealthCheck", line: line}, "is empty")
 		}
 	}
-	o.ImageCheck = r.enabled("ImageCheck")
-	o.HealthTimeout = r.duration("HealthTimeout")
-	o.HealthGrace = r.duration("HealthGrace")
 }
 
 func (r *optionReader) secrets() []string {

@@ -22,15 +22,6 @@ type Resources struct {
 // maxAmount is the largest amount of a resource that an option can have.
 const maxAmount = 1 << 51
 
-// resources reads Memory, CPU, Disk and Resources, and the limits in systemd's
-// settings.
-func (r *optionReader) resources(o *Options) {
-	o.Request = Resources{
-		Memory: r.amount("Memory", ParseSize), CPU: r.amount("CPU", ParseCPU), Disk: r.amount("Disk", ParseSize),
-		Counters: r.counters(),
-	}
-	o.Limits = r.limits()
-}
 
 func (r *optionReader) amount(key string, parse func(string) (int64, error)) int64 {
 	var n int64

@@ -62,9 +62,7 @@ func WithoutServices(f *File) *File {
 	return without(f, func(key string) bool { return slices.Contains(keys, key) })
 }
 
-// service reads AtMostOnce=, Expose=, Host=, AllowFrom=, PrivatePorts= and DrainTimeout=. It needs the ports of the unit.
-func (r *optionReader) service(o *Options) {
-	r.atMostOnce(o)
+func (r *optionReader) expose(o *Options) {
 	for _, v := range r.newFields("Expose") {
 		route, err := parseExpose(v.text)
 		route.Line = v.line
@@ -75,9 +73,9 @@ func (r *optionReader) service(o *Options) {
 			r.fail(v, "%q %v", v.text, err)
 		}
 	}
-	r.hosts(o)
-	o.AllowFrom = r.allowFrom()
-	r.privatePorts(o)
+}
+
+func (r *optionReader) drainTimeout(o *Options) {
 	d := r.duration("DrainTimeout")
 	if o.Routes != nil {
 		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)
