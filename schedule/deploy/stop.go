@@ -162,8 +162,28 @@ func runningOn(s api.Status, name string) string {
 	return ""
 }
 
+// PlanRestart returns the names to pass to [Restart], and then to [Launch], so that each unit runs anew and only once.
+// It leaves out inactive units. A Compose service that may end is in only one list: it may have finished after its
+// restart, and Launch would then run it again.
+func PlanRestart(units []api.Unit) (restart, launch []string) {
+	for _, u := range units {
+		switch u.DesiredState {
+		case record.Inactive:
+		case record.Launched:
+			restart = append(restart, u.Name)
+			stored, _ := u.Stored() // the start reports an invalid file
+			if !stored.Profile.Compose.MayEnd {
+				launch = append(launch, u.Name)
+			}
+		default:
+			launch = append(launch, u.Name)
+		}
+	}
+	return restart, launch
+}
+
 // Restart is like [api.Client.Restart], but also works in a cluster with machines of fleet 1.0. There it stops all units,
-// and then launches them together. Call [Wait] to learn whether they work.
+// and then launches them together. Call [Wait] to learn whether they work. See also [PlanRestart].
 func Restart(ctx context.Context, c *api.Client, names []string, report func(step string)) error {
 	if err := c.Restart(ctx, names, report); !errors.Is(err, recordstore.ErrNoMoves) {
 		return err

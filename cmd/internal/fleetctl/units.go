@@ -266,22 +266,15 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if err != nil || len(units) == 0 {
 		return err
 	}
-	var names, launched, toLaunch []string
+	var names []string
 	for _, u := range units {
-		switch u.DesiredState {
-		case record.Inactive:
+		if u.DesiredState == record.Inactive {
 			a.note("Unable to restart unit %s in state inactive", u.Name)
 			continue
-		case record.Launched:
-			launched = append(launched, u.Name)
 		}
 		names = append(names, u.Name)
-		stored, _ := u.Stored() // the start reports an invalid file
-		wouldRunTwice := u.DesiredState == record.Launched && stored.Profile.Compose.MayEnd
-		if !wouldRunTwice {
-			toLaunch = append(toLaunch, u.Name)
-		}
 	}
+	launched, toLaunch := deploy.PlanRestart(units)
 	w := &waiter{app: a, attempts: c.BlockAttempts}
 	if err := w.restart(ctx, launched); err != nil {
 		return err
