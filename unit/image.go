@@ -2,7 +2,6 @@ package unit
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"path"
@@ -27,7 +26,7 @@ type Image struct {
 	Pulled bool `json:"pulled,omitempty"`
 	// IDs has the known IDs by architecture, such as "amd64".
 	IDs map[string]string `json:"ids,omitempty"`
-	// Copied is true in a result of [Supplier.Supply] if the machine has the image from another machine, and
+	// Copied is true in a result of [Containers.Supply] if the machine has the image from another machine, and
 	// so without its digests.
 	Copied bool `json:"copied,omitempty"`
 }
@@ -177,27 +176,7 @@ func (f *File) WithImages(all Images) *File {
 	return &File{options: options}
 }
 
-// Supplier is a Runner whose units need images and paths of the machine. With it, a unit has the same
-// images on each machine and each day.
-type Supplier interface {
-	// Supply checks all that the start of a unit needs, and gets the images of its [Profile]. It changes no loaded unit,
-	// and may take long. The result has the images that the machine has, also after an error. It may lack an
-	// image that the start can get. If the machine cannot run the unit, the error is a [*LackError].
-	Supply(ctx context.Context, u Unit, o SupplyOptions) (Images, error)
-	// UseImages sets the images for the next calls of Load and [Preparer.Prepare], until Unload.
-	UseImages(name string, images Images)
-	// KeepImages removes the images that Supply has pulled, unless they are needed now, or were at the last call.
-	KeepImages(ctx context.Context, needed []Image) error
-}
-
-// SupplyWatcher is a [Supplier] that can tell at little cost whether the result of Supply may have changed.
-type SupplyWatcher interface {
-	// SupplyStamp returns a text that changes when the machine gains or loses something that the unit needs.
-	// The Images of the options are the last result of Supply.
-	SupplyStamp(u Unit, o SupplyOptions) string
-}
-
-// SupplyOptions are the options of [Supplier.Supply].
+// SupplyOptions are the options of [Containers.Supply].
 type SupplyOptions struct {
 	// Images are the images that the unit must have. Default: a name means what it means on this machine.
 	Images Images

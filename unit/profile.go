@@ -51,7 +51,7 @@ type Profile struct {
 	Networks []Network
 	// Ports are the ports of the container or pod. A published port does not occur again as an exposed one.
 	Ports []ContainerPort
-	// Images, Paths and Owner are what the unit needs from its machine, see [Supplier]. Images has the
+	// Images, Paths and Owner are what the unit needs from its machine, see [Containers]. Images has the
 	// names that the files tell exactly, and Owner is "" for root.
 	Images []ImageUse
 	Paths  []string

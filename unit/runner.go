@@ -146,13 +146,6 @@ type Simulator interface {
 	Simulates() bool
 }
 
-// HealthChecker is a Runner that can see failures inside an active unit.
-type HealthChecker interface {
-	// HealthCheck returns the check of a loaded unit, or nil. The check returns why the unit is unhealthy,
-	// or ErrStarting. Get a new check for each run of the unit.
-	HealthCheck(name string) func(context.Context) error
-}
-
 // ErrStarting means that a unit has not yet passed its own health check, and has not failed it either.
 var ErrStarting = errors.New("has not passed its health check yet")
 
@@ -173,44 +166,6 @@ type Fencer interface {
 
 // FenceTime is the longest time that a unit lives after its deadline, see [Fencer].
 const FenceTime = 4 * time.Second
-
-// Fetcher is a Runner whose units need downloads, such as images.
-type Fetcher interface {
-	// Fetch gets what the start of a unit would download. It changes no loaded unit, and may take long.
-	Fetch(ctx context.Context, u Unit) error
-}
-
-// VolumeKeeper is a Runner that knows where the files of volumes are. With other Runners, only absolute
-// paths can move between machines.
-type VolumeKeeper interface {
-	// InspectVolume returns the path for the files of a volume, and its settings in a format of the Runner.
-	// The error matches fs.ErrNotExist if the volume has no path before DefineVolume.
-	InspectVolume(ctx context.Context, v Volume) (path string, settings []byte, err error)
-	// DefineVolume takes over the settings from another machine, or the defaults if they are nil. It changes no
-	// file of the volume.
-	DefineVolume(ctx context.Context, v Volume, settings []byte) error
-}
-
-// VolumeMarker is a Runner that can attach a text to the files of a volume. The mark is no file, and is
-// gone when the files are removed or replaced. With it, a unit starts only on its own data.
-type VolumeMarker interface {
-	// VolumeMark returns the mark, or "". The error matches fs.ErrNotExist if the machine has no such files,
-	// and errors.ErrUnsupported if their file system keeps no marks.
-	VolumeMark(ctx context.Context, v Volume) (string, error)
-	// MarkVolume returns when the mark is on the disk.
-	MarkVolume(ctx context.Context, v Volume, mark string) error
-	// MayMount reports whether the files may appear only in the start of the unit.
-	MayMount(u Unit, v Volume) bool
-}
-
-// VolumeGuard is a VolumeMarker that checks the volumes of a unit in each start. That includes the starts for a timer
-// or for Restart=, also after the program has ended.
-type VolumeGuard interface {
-	// GuardVolumes lets each start of a loaded unit fail unless the volumes have the files that they have now. If isRight
-	// rejects these files, the start fails unless it mounts others. The guard lasts until the next call, or Unload.
-	// GuardVolumes neither stops nor starts the unit.
-	GuardVolumes(ctx context.Context, u Unit, volumes []Volume, isRight func(Volume) bool) error
-}
 
 // FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
 type FactFinder interface {

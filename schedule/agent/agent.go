@@ -139,6 +139,8 @@ func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry
 //	    ▼
 //	publisher ─── states ──────────────────────────────▶ registry
 type Agent struct {
+	containers unit.Containers // the Runner, or nil if it runs no containers
+
 	cfg       Config
 	publisher *publisher
 	events    *recorder.Recorder
@@ -185,8 +187,11 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Fencer == nil {
 		cfg.Fencer, _ = cfg.Runner.(unit.Fencer)
 	}
+	containers, _ := cfg.Runner.(unit.Containers)
 	ttl := newMachineTTL(cfg.TTL)
 	return &Agent{
+		containers: containers,
+
 		ttl:     ttl,
 		earlier: newEarlierLease(cfg),
 		leases: &leases{
@@ -330,7 +335,7 @@ func (a *Agent) describe(ctx context.Context) record.Machine {
 		facts = a.cfg.Facts(ctx)
 	}
 	m.Facts, m.Moves, m.Conditions = map[string]string{}, true, a.conditions(ctx)
-	_, m.Supplies = a.cfg.Runner.(unit.Supplier)
+	m.Supplies = a.containers != nil
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)
 		if err != nil && ctx.Err() == nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -297,8 +298,11 @@ func TestAgentPublishesTheHealthOfActiveUnits(t *testing.T) {
 // waitingCheck is a Runner whose health check passes once for each value in the channel.
 type waitingCheck struct {
 	unit.Runner
+	containertest.Base
 	passes chan struct{}
 }
+
+var _ unit.Containers = waitingCheck{}
 
 func (w waitingCheck) HealthCheck(string) func(context.Context) error {
 	return func(ctx context.Context) error {
@@ -313,7 +317,7 @@ func (w waitingCheck) HealthCheck(string) func(context.Context) error {
 
 func TestANewAgentKeepsTheHealthOfAProcessUntilItsFirstCheck(t *testing.T) {
 	withAgent(t, func(e *env) {
-		check := waitingCheck{e.runner, make(chan struct{}, 1)}
+		check := waitingCheck{Runner: e.runner, passes: make(chan struct{}, 1)}
 		restart := func(meanwhile func(), want string) {
 			e.Helper()
 			e.stop()

@@ -10,13 +10,12 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// createFolders creates the new absolute paths of a unit whose volumes have their records, see unit.FolderCreator.
+// createFolders creates the new absolute paths of a unit whose volumes have their records, see unit.Containers.
 func (r *reconciler) createFolders(ctx context.Context, u desiredUnit) error {
-	creator, ok := r.runner.(unit.FolderCreator)
-	if !ok {
+	if r.containers == nil {
 		return nil
 	}
-	return creator.CreateFolders(unit.Unit{Name: u.Name, File: u.File}, func(path string) (bool, error) {
+	return r.containers.CreateFolders(unit.Unit{Name: u.Name, File: u.File}, func(path string) (bool, error) {
 		return r.data.isNewFolder(ctx, path, r.pooling.groups)
 	})
 }

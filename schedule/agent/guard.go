@@ -13,8 +13,7 @@ import (
 // guard passes the result of a look at a loaded unit to the Runner, for the starts that systemd makes by itself.
 // Below level.SafeDefaults the unit gets no guard: after a downgrade, no agent would keep it current.
 func (m *marks) guard(ctx context.Context, u record.Unit, l *dataLook) error {
-	runner, ok := m.marker.(unit.VolumeGuard)
-	if !ok || l.fault.Unreadable {
+	if m.marker == nil || l.fault.Unreadable {
 		return nil
 	}
 	if !l.mayGuard && !m.alone {
@@ -30,5 +29,5 @@ func (m *marks) guard(ctx context.Context, u record.Unit, l *dataLook) error {
 		volumes = slices.DeleteFunc(slices.Clone(u.Profile.Volumes), takesAnyFiles)
 	}
 	isRight := func(v unit.Volume) bool { return m.compare(ctx, v, l.epochs[v.Name]).Volume == "" }
-	return runner.GuardVolumes(ctx, unit.Unit{Name: u.Name, File: u.File}, volumes, isRight)
+	return m.marker.GuardVolumes(ctx, unit.Unit{Name: u.Name, File: u.File}, volumes, isRight)
 }

@@ -60,14 +60,15 @@ func (f cheapFailure) Unwrap() error { return f.error }
 // healthChecks runs the health checks of active units. Each unit has a goroutine
 // from its start until its end.
 type healthChecks struct {
-	ctx     context.Context // ends all checks
-	runner  unit.Runner
-	dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	changed chan struct{} // gets an element when a result has changed
-	running sync.WaitGroup
-	checks  map[string]*healthCheck // by unit; owned by the reconciler
-	machine atomic.Pointer[record.Machine]
-	alone   bool // the machine has no store, and so no facts
+	ctx        context.Context // ends all checks
+	runner     unit.Runner
+	containers unit.Containers // may be nil
+	dial       func(ctx context.Context, network, address string) (net.Conn, error)
+	changed    chan struct{} // gets an element when a result has changed
+	running    sync.WaitGroup
+	checks     map[string]*healthCheck // by unit; owned by the reconciler
+	machine    atomic.Pointer[record.Machine]
+	alone      bool // the machine has no store, and so no facts
 	// slice is Config.CheckSlice.
 	slice func() string
 	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
@@ -157,8 +158,8 @@ func (h *healthChecks) checkOf(u record.Unit, private netip.Addr) (func(context.
 		}
 		return func(ctx context.Context) error { return checkHealth(ctx, u, checkTimeout) }, healthyDelay
 	}
-	if checker, ok := h.runner.(unit.HealthChecker); ok {
-		return checker.HealthCheck(u.Name), time.Second
+	if h.containers != nil {
+		return h.containers.HealthCheck(u.Name), time.Second
 	}
 	return nil, 0
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,8 +20,11 @@ const withVolume = "[Container]\nImage=a\nVolume=rows:/rows\n"
 // host has one volume, and lacks the image "missing" and all paths.
 type host struct {
 	unit.Runner
+	containertest.Base
 	mark atomic.Pointer[volumeMark]
 }
+
+var _ unit.Containers = (*host)(nil)
 
 type volumeMark struct {
 	text string
@@ -45,10 +49,6 @@ func (*host) Supply(_ context.Context, u unit.Unit, _ unit.SupplyOptions) (unit.
 	}
 	return unit.Images{"a": {}}, nil
 }
-
-func (*host) MayMount(unit.Unit, unit.Volume) bool           { return false }
-func (*host) UseImages(string, unit.Images)                  {}
-func (*host) KeepImages(context.Context, []unit.Image) error { return nil }
 
 // stateWrites counts the published states.
 type stateWrites struct {

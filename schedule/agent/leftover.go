@@ -17,7 +17,7 @@ import (
 const leftoverRetry = time.Minute
 
 // leftovers removes the containers that the Runner keeps for units that have left the machine, see
-// unit.ContainerKeeper. It looks at the start of the agent, and when a Compose service has gone. An unload proves
+// unit.Containers. It looks at the start of the agent, and when a Compose service has gone. An unload proves
 // nothing: each restart has one, and the engine unschedules the units of a machine that reboots.
 //
 // It is owned by the reconciler.
@@ -36,8 +36,7 @@ type leftoverRound struct {
 }
 
 func (r *reconciler) removeLeftovers(ctx context.Context, actual map[string]unit.State) {
-	keeper, isKeeper := r.runner.(unit.ContainerKeeper)
-	if !isKeeper || r.alone || r.machine.Facts["podman"] == "" {
+	if r.containers == nil || r.alone || r.machine.Facts["podman"] == "" {
 		return
 	}
 	l := &r.leftovers
@@ -53,7 +52,7 @@ func (r *reconciler) removeLeftovers(ctx context.Context, actual map[string]unit
 	round := l.round
 	machine := r.machine.ID
 	done, err := r.chores.result(ctx, round, func(ctx context.Context) error {
-		return keeper.RemoveContainers(ctx, func(name string) bool { return round.hasLeft(ctx, r.registry, name, machine) })
+		return r.containers.RemoveContainers(ctx, func(name string) bool { return round.hasLeft(ctx, r.registry, name, machine) })
 	})
 	if !done {
 		return

@@ -23,8 +23,8 @@ import (
 // run in chores.
 type marks struct {
 	registry *recordstore.Registry
-	marker   unit.VolumeMarker // may be nil
-	pool     Pool              // may be nil
+	marker   unit.Containers // may be nil
+	pool     Pool            // may be nil
 	machine  string
 	alone    bool
 	log      *slog.Logger

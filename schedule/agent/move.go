@@ -226,8 +226,8 @@ func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func
 		}
 	}
 	// Fetch knows whether the units on this machine can still bring a missing image.
-	if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil && (r.supplies.supplier == nil || f.lack != nil && !f.lack.Path) {
-		err = fetcher.Fetch(ctx, unit.Unit{Name: u.Name, File: u.File})
+	if r.containers != nil && err == nil && (r.supplies.supplier == nil || f.lack != nil && !f.lack.Path) {
+		err = r.containers.Fetch(ctx, unit.Unit{Name: u.Name, File: u.File})
 	}
 	if e, ok := errors.AsType[*unit.RunError](err); ok {
 		return e.Err

@@ -195,7 +195,7 @@ func (r *reconciler) takeStep(ctx context.Context, s step, c *candidate) error {
 // because a permit claims the only run.
 func (r *reconciler) provide(ctx context.Context, c *candidate) error {
 	u := c.unit
-	images := r.supplies.use(u, r.assignment[u.Name], r.runner)
+	images := r.supplies.use(u, r.assignment[u.Name], r.containers)
 	if err := r.secrets.write(u, c.secrets.values); err != nil {
 		return err
 	}

@@ -41,25 +41,26 @@ const (
 // The reconciler is owned by one goroutine. The Runner keeps the state of the
 // units, so after a restart a new reconciler continues with the same units.
 type reconciler struct {
-	registry  *recordstore.Registry
-	runner    unit.Runner
-	publisher *publisher
-	events    *recorder.Recorder
-	log       *slog.Logger
-	changed   chan struct{} // capacity 1; has an element if a unit has changed
-	health    healthChecks
-	secrets   secretFiles
-	chores    chores
-	copier    Copier
-	heals     bool
-	powerOff  *powerOff
-	leases    *leases
-	jobs      *jobs
-	copies    *servedCopies
-	supplies  *supplies
-	data      *dataChecks
-	pooling   *pooling
-	points    points
+	registry   *recordstore.Registry
+	runner     unit.Runner
+	containers unit.Containers // may be nil
+	publisher  *publisher
+	events     *recorder.Recorder
+	log        *slog.Logger
+	changed    chan struct{} // capacity 1; has an element if a unit has changed
+	health     healthChecks
+	secrets    secretFiles
+	chores     chores
+	copier     Copier
+	heals      bool
+	powerOff   *powerOff
+	leases     *leases
+	jobs       *jobs
+	copies     *servedCopies
+	supplies   *supplies
+	data       *dataChecks
+	pooling    *pooling
+	points     points
 	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
@@ -162,7 +163,8 @@ func (a *Agent) readPublished(ctx context.Context, units []record.Unit) (map[str
 // runReconciler returns when ctx ends. Without a cache, the machine is alone.
 func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *recordstore.Cache, published map[string]record.UnitState) {
 	r := &reconciler{
-		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
+		containers: a.containers,
+		runner:     a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: newSecretFiles(a.cfg),
 		registry: a.cfg.records(), machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
@@ -172,6 +174,7 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 		r.publisher = newPublisher(r.registry, m.ID, a.ttl, r.log)
 	}
 	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
+	r.health.containers = r.containers
 	r.health.slice = a.cfg.CheckSlice
 	defer r.health.running.Wait()
 	r.chores = chores{changed: r.changed, byKey: map[any]*chore{}}
@@ -197,9 +200,9 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 	r.points.byUnit = map[string]*pointRequest{}
 	r.points.keeper, _ = a.cfg.Pool.(pointKeeper)
 	r.data.pool = a.cfg.Pool
-	r.data.marker, _ = r.runner.(unit.VolumeMarker)
+	r.data.marker = r.containers
 	if !r.alone {
-		r.supplies.supplier, _ = r.runner.(unit.Supplier)
+		r.supplies.supplier = r.containers
 	}
 	r.previous.loaded = map[string]*loadedFile{}
 	if !r.alone {

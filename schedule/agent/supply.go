@@ -24,7 +24,7 @@ const (
 	// A machine that lacks something looks again after minLook. The delay doubles up to maxLook, and for a
 	// standby up to maxStandbyLook. A machine that has it all looks again after calmLook.
 	minLook, maxLook, maxStandbyLook, calmLook = time.Second, 30 * time.Second, 10 * time.Minute, time.Hour
-	// watchInterval is the time between two comparisons of the stamps, see unit.SupplyWatcher.
+	// watchInterval is the time between two comparisons of the stamps, see unit.Containers.
 	watchInterval = time.Minute
 	// sweepInterval is the time between two removals of images. An image goes at the second one.
 	sweepInterval = 10 * time.Minute
@@ -42,7 +42,7 @@ const (
 // It is owned by the reconciler. Without a Supplier it does nothing.
 type supplies struct {
 	registry *recordstore.Registry
-	supplier unit.Supplier // may be nil
+	supplier unit.Containers // may be nil
 	machine  string
 	chores   *chores
 	alarm    *alarm
@@ -175,8 +175,7 @@ func (s *supplies) update(ctx context.Context, machine record.Machine, desired m
 // watch makes the next look of a unit due if the machine has gained or lost something that the unit needs. It asks
 // neither the registry nor Podman, so it can run each minute.
 func (s *supplies) watch(ctx context.Context) {
-	watcher, ok := s.supplier.(unit.SupplyWatcher)
-	if !ok || len(s.byUnit) == 0 || !s.alarm.isPast(s.watchAt) {
+	if s.supplier == nil || len(s.byUnit) == 0 || !s.alarm.isPast(s.watchAt) {
 		return
 	}
 	key := fmt.Sprint("watch", s.watchAt)
@@ -192,7 +191,7 @@ func (s *supplies) watch(ctx context.Context) {
 			last := p.found
 			coming := volumesOf(s.groups, u.Name)
 			checks = append(checks, func() {
-				if watcher.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: last.images, Coming: coming}) != last.stamp {
+				if s.supplier.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: last.images, Coming: coming}) != last.stamp {
 					*changed = append(*changed, p)
 				}
 			})
@@ -309,9 +308,7 @@ func (s *supplies) look(ctx context.Context, u record.Unit, o unit.SupplyOptions
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(here)), isLate) {
 			f.images = maps.Collect(maps.All(o.Images))
 			maps.Copy(f.images, here)
-			if watcher, ok := s.supplier.(unit.SupplyWatcher); ok {
-				f.stamp = watcher.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: f.images, Coming: o.Coming})
-			}
+			f.stamp = s.supplier.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: f.images, Coming: o.Coming})
 			return f, ctx.Err()
 		}
 	}
@@ -450,15 +447,15 @@ func checkImages(c *candidate) decision {
 
 // use passes the images of a unit to the Runner, and returns them. The images of the state file count until
 // the first look.
-func (s *supplies) use(u desiredUnit, saved recordstore.AssignedUnit, runner unit.Runner) (images unit.Images) {
+func (s *supplies) use(u desiredUnit, saved recordstore.AssignedUnit, containers unit.Containers) (images unit.Images) {
 	if saved.Unit.Hash == u.stored {
 		images = saved.Images
 	}
 	if p := s.byUnit[u.Name]; p != nil && p.found != nil {
 		images = p.found.images
 	}
-	if supplier, ok := runner.(unit.Supplier); ok && images != nil {
-		supplier.UseImages(u.Name, images)
+	if containers != nil && images != nil {
+		containers.UseImages(u.Name, images)
 	}
 	return images
 }

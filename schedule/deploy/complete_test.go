@@ -162,6 +162,8 @@ type keeper struct {
 	world   *world
 }
 
+var _ unit.Containers = keeper{}
+
 func (k keeper) RemoveContainers(_ context.Context, hasLeft func(string) bool) error {
 	isGone := hasLeft("shop-db.container")
 	k.world.locked(func() { k.removed[k.id] = k.removed[k.id] || isGone })

@@ -278,7 +278,7 @@ func TestDataWithoutMarksIsTakenAsItIs(t *testing.T) {
 	})
 }
 
-// setMarks restarts a daemon with or without a unit.VolumeMarker.
+// setMarks restarts a daemon with or without unit.Containers.
 func (w *world) setMarks(id string, on bool) {
 	w.configure = func(cfg *agent.Config) {
 		if !on {

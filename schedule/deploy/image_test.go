@@ -257,10 +257,7 @@ func TestUnitsOfAnEarlierVersionKeepWhatTheyRun(t *testing.T) {
 			w.configure = func(cfg *agent.Config) {
 				m := cfg.Runner.(*model)
 				if m.isOld = isOld; isOld {
-					cfg.Runner = struct {
-						unit.Runner
-						unit.Fetcher
-					}{m, m}
+					cfg.Runner = struct{ unit.Runner }{m}
 				}
 			}
 			for _, id := range []string{"m3", "m2", "m1"} {

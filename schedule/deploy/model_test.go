@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
 )
@@ -37,6 +38,7 @@ import (
 type model struct {
 	*world
 	unit.Runner // the same as memory, without the optional interfaces
+	containertest.Base
 
 	memory *memory.Runner
 	id     string
@@ -46,6 +48,8 @@ type model struct {
 	pins   map[string]unit.Images // by unit
 	isOld  bool                   // its agent knows no images
 }
+
+var _ unit.Containers = (*model)(nil)
 
 func newModel(w *world, id string) *model {
 	runner := memory.New()

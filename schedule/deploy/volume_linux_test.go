@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -39,9 +40,12 @@ type disks struct {
 
 type disk struct {
 	unit.Runner
+	containertest.Base
 	dir     string
 	arrived func(unit.Volume)
 }
+
+var _ unit.Containers = disk{}
 
 func (d disk) InspectVolume(_ context.Context, v unit.Volume) (string, []byte, error) {
 	return filepath.Join(d.dir, v.Name), nil, nil

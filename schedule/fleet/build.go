@@ -27,13 +27,12 @@ const buildSweepInterval = time.Hour
 // builder is the api.Builder of a machine. It passes a build on if another machine suits it better.
 type builder struct {
 	*Fleet
-	runner *quadlet.Runner
 }
 
 // newBuilder returns nil if a built image could not reach the other machines, or could not be recorded.
 func (f *Fleet) newBuilder() api.Builder {
-	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.cfg.ShareImages && f.cfg.BuildStore != nil {
-		return builder{f, runner}
+	if f.podman != nil && f.cfg.ShareImages && f.cfg.BuildStore != nil {
+		return builder{f}
 	}
 	return nil
 }
@@ -93,7 +92,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
 	o := quadlet.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
-	id, err := f.runner.Build(ctx, b, o)
+	id, err := f.podman.Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
@@ -130,7 +129,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 			return nil, fmt.Errorf("the loaded base %s is not for %s: add that architecture with fleetctl image load --add", name, b.Arch)
 		}
 		base.IDs = map[string]string{b.Arch: id}
-		if err := f.runner.CopyImage(ctx, base); err != nil {
+		if err := f.podman.CopyImage(ctx, base); err != nil {
 			return nil, fmt.Errorf("get the loaded base %s: %w", name, err)
 		}
 		flags = append(flags, prefix+"container-image://"+id)
@@ -154,9 +153,8 @@ func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]s
 
 // sweepBuilds removes old build caches and records until ctx ends.
 func (f *Fleet) sweepBuilds(ctx context.Context) error {
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	for ok {
-		if err := runner.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
+	for ok := f.podman != nil; ok; {
+		if err := f.podman.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
 		}
 		f.collectBuilds(ctx)

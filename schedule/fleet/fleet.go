@@ -140,6 +140,9 @@ type Fleet struct {
 	peers    *quadlet.Peers  // nil without Config.ShareImages
 	services *systemd.Runner // nil with the caller's Runner
 
+	containers unit.Containers // Config.Runner, or nil if it runs no containers
+	podman     *quadlet.Runner // Config.Runner, or nil if it has another type
+
 	pool          *pool.Pool // nil without Config.Pool, as is keeper
 	keeper        *copies.Keeper
 	poolErr       atomic.Pointer[error]
@@ -187,6 +190,8 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	f.containers, _ = cfg.Runner.(unit.Containers)
+	f.podman, _ = cfg.Runner.(*quadlet.Runner)
 	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool
 	if cfg.Pool != nil {
@@ -267,8 +272,8 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 		tasks.Go(func() error { return f.agent.Run(ctx) })
 		tasks.Go(func() error { f.sweepOneOffs(ctx); return nil })
 	}
-	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.peers != nil {
-		tasks.Go(func() error { f.keepImages(ctx, runner); return nil })
+	if f.podman != nil && f.peers != nil {
+		tasks.Go(func() error { f.keepImages(ctx); return nil })
 	}
 	if !f.cfg.DisableEngine {
 		tasks.Go(func() error { return f.engine.Run(ctx) })
@@ -330,8 +335,8 @@ func (f *Fleet) Err() (err error) {
 	if f.services != nil {
 		_, err = f.services.States(context.Background()) // does not wait
 	}
-	if containers, ok := f.cfg.Runner.(*quadlet.Runner); ok {
-		err = cmp.Or(err, containers.Err())
+	if f.podman != nil {
+		err = cmp.Or(err, f.podman.Err())
 	}
 	return cmp.Or(err, f.Stalled())
 }
@@ -341,8 +346,8 @@ func (f *Fleet) Conditions(ctx context.Context) record.Conditions { return f.age
 
 func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	all := record.Conditions{}
-	if containers, ok := f.cfg.Runner.(*quadlet.Runner); ok {
-		if err := containers.PodmanErr(ctx); err != nil {
+	if f.podman != nil {
+		if err := f.podman.PodmanErr(ctx); err != nil {
 			all[record.CannotContain] = err.Error()
 		}
 	}
@@ -378,8 +383,8 @@ func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg
 
 // Forwards is [quadlet.Runner.Forwards]. With another Runner it yields nothing.
 func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
-	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok {
-		return runner.Forwards(ctx)
+	if f.podman != nil {
+		return f.podman.Forwards(ctx)
 	}
 	return func(func([]quadlet.Forward) bool) {}
 }
@@ -414,14 +419,13 @@ func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.Prep
 // machine, the machine leaves the registry. Otherwise StopUnits does not use the store.
 func (f *Fleet) StopUnits(ctx context.Context) error { return f.agent.Shutdown(ctx) }
 
-// RemoveContainers removes the containers that Compose services have kept, see [unit.ContainerKeeper]. Call it
+// RemoveContainers removes the containers that Compose services have kept, see [unit.Containers]. Call it
 // after StopUnits if the machine leaves for ever.
 func (f *Fleet) RemoveContainers(ctx context.Context) error {
-	keeper, ok := f.cfg.Runner.(unit.ContainerKeeper)
-	if !ok {
+	if f.containers == nil {
 		return nil
 	}
-	remove := func() error { return keeper.RemoveContainers(ctx, func(string) bool { return true }) }
+	remove := func() error { return f.containers.RemoveContainers(ctx, func(string) bool { return true }) }
 	err := remove()
 	for errors.Is(err, unit.ErrInProgress) && wait.Sleep(ctx, time.Second) == nil {
 		err = remove()

@@ -20,7 +20,6 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // No registry has an own image, so it must never depend on one machine. Each such image has keepers, whether or
@@ -38,17 +37,16 @@ const ImagesPath = "/strake/v1/image"
 // It checks no credentials: serve it only behind mutual TLS.
 func (f *Fleet) Images() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		runner, ok := f.cfg.Runner.(*quadlet.Runner)
 		switch {
-		case !ok:
+		case f.podman == nil:
 			http.Error(w, "this machine has no images", http.StatusNotFound)
 		case r.Method != http.MethodPut:
-			runner.ServeImage(w, r)
+			f.podman.ServeImage(w, r)
 		default:
 			name, id := r.URL.Query().Get("name"), r.URL.Query().Get("id")
-			err := runner.CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
+			err := f.podman.CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
 			if err == nil {
-				_, err = runner.HoldImage(r.Context(), name, id)
+				_, err = f.podman.HoldImage(r.Context(), name, id)
 			}
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)) // the copy may have outlasted the server's
 			if err != nil {
@@ -86,15 +84,15 @@ func rankKeepers(machines []record.Machine, image unit.Image) []record.Machine {
 }
 
 // keepImages runs until ctx ends.
-func (f *Fleet) keepImages(ctx context.Context, runner *quadlet.Runner) {
+func (f *Fleet) keepImages(ctx context.Context) {
 	for wait.Sleep(ctx, keeperInterval) == nil {
-		if err := f.copyKeptImages(ctx, runner); err != nil && ctx.Err() == nil {
+		if err := f.copyKeptImages(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("failed to keep a spare copy of an image, retrying", "err", err)
 		}
 	}
 }
 
-func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) error {
+func (f *Fleet) copyKeptImages(ctx context.Context) error {
 	images, err := f.cfg.records().OwnImages(ctx)
 	if len(images) == 0 {
 		return err
@@ -102,7 +100,7 @@ func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) erro
 	machines, unknown := f.imageMachines(ctx)
 	for _, image := range images {
 		if i := slices.IndexFunc(rankKeepers(machines, image), f.isSelf); i >= 0 && i < keeperCount {
-			err = errors.Join(err, runner.CopyImage(ctx, image))
+			err = errors.Join(err, f.podman.CopyImage(ctx, image))
 		}
 	}
 	return errors.Join(err, unknown)
@@ -110,11 +108,10 @@ func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) erro
 
 // keepNewImage holds an image that this machine has just made, and hands it to a second machine.
 func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.Writer) (unit.Image, error) {
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	if !ok {
+	if f.podman == nil {
 		return unit.Image{}, errors.New("this machine has no Podman")
 	}
-	image, err := runner.HoldImage(ctx, name, id)
+	image, err := f.podman.HoldImage(ctx, name, id)
 	if err != nil {
 		return image, err
 	}
@@ -126,8 +123,7 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.W
 
 // hasImage reports whether any machine has the image with an ID.
 func (f *Fleet) hasImage(ctx context.Context, id string) bool {
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	return ok && runner.HasImage(ctx, id)
+	return f.podman != nil && f.podman.HasImage(ctx, id)
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
@@ -178,12 +174,11 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	if err != nil {
 		return nil, err
 	}
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
 	self := slices.IndexFunc(machines, f.isSelf)
-	if !ok || self < 0 {
+	if f.podman == nil || self < 0 {
 		return f.passOn(ctx, slices.DeleteFunc(machines, f.isSelf), archive, o)
 	}
-	images, err := runner.LoadImages(ctx, archive)
+	images, err := f.podman.LoadImages(ctx, archive)
 	if err != nil {
 		return nil, err
 	}

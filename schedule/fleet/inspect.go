@@ -104,11 +104,10 @@ func (f puller) inspector(ctx context.Context, machine string) (record.Machine, 
 		client, err := f.client(ctx, chosen.ID)
 		return chosen, client, nil, err
 	}
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	if !ok {
+	if f.podman == nil {
 		return chosen, nil, nil, errors.ErrUnsupported
 	}
-	return chosen, nil, runner, nil
+	return chosen, nil, f.podman, nil
 }
 
 // nextImages returns the images that a file would have as the next version of its unit.
@@ -162,8 +161,7 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 		defer client.Close()
 		return client.FindVolumes(ctx, machine, names)
 	}
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	if !ok {
+	if f.podman == nil {
 		return nil, errors.ErrUnsupported
 	}
 	found := map[string]unit.VolumePresence{}
@@ -171,7 +169,7 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 	go func() { // a call that hangs on a disk cannot be interrupted
 		var err error
 		for i := 0; i < len(names) && err == nil; i++ {
-			found[names[i]], err = findVolume(ctx, runner, names[i])
+			found[names[i]], err = findVolume(ctx, f.podman, names[i])
 		}
 		done <- err
 	}()

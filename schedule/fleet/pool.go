@@ -21,7 +21,6 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // PoolConfig turns on the options Copies= and Failover=. It needs root, the default Runner and Config.MoveVolumes.
@@ -41,14 +40,13 @@ const growInterval = 5 * time.Second
 
 func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error {
 	cfg := f.cfg
-	runner, ok := cfg.Runner.(*quadlet.Runner)
-	if !ok || !cfg.MoveVolumes {
+	if f.podman == nil || !cfg.MoveVolumes {
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
 	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
-	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: runner}
+	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: f.podman}
 	f.keeper = copies.New(copies.Config{
-		Registry: cfg.records(), Machine: cfg.Machine, Runner: runner, Disk: disk,
+		Registry: cfg.records(), Machine: cfg.Machine, Runner: f.podman, Disk: disk,
 		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
 			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")

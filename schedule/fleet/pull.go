@@ -26,12 +26,12 @@ func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (un
 	if err != nil {
 		return nil, err
 	}
-	if supplier, ok := f.cfg.Runner.(unit.Supplier); ok && chosen.ID == f.cfg.Machine.ID {
+	if f.containers != nil && chosen.ID == f.cfg.Machine.ID {
 		login, err := f.cfg.records().Login(ctx)
 		if err != nil {
 			return nil, err
 		}
-		return supplier.Supply(ctx, u, unit.SupplyOptions{Pull: true, Login: login})
+		return f.containers.Supply(ctx, u, unit.SupplyOptions{Pull: true, Login: login})
 	}
 	client, err := f.client(ctx, chosen.ID)
 	if err != nil {

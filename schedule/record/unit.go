@@ -51,7 +51,7 @@ func Assigned(machine Machine, units []Unit) (assigned []Unit) {
 	return assigned
 }
 
-// Supply says whether a machine has the images and paths of a unit, see [unit.Supplier]. The machine of the
+// Supply says whether a machine has the images and paths of a unit, see [unit.Containers]. The machine of the
 // unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a
 // fail-over needs no registry. A machine keeps its Supply up to date until the engine removes it.
 type Supply struct {

@@ -93,7 +93,7 @@ type Volume struct {
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Application is that of its users. It stays when they are destroyed.
 	Application string `json:"application,omitempty"`
-	// Epoch identifies the data, see [unit.VolumeMarker]. Each move gives it a new one.
+	// Epoch identifies the data, see [unit.Containers]. Each move gives it a new one.
 	Epoch string `json:"epoch,omitempty"`
 	// OwnerIDs has the numeric IDs of each Owner= of its users, by name. It is set from cluster level 7 on.
 	OwnerIDs map[string]string `json:"ownerIDs,omitempty"`

@@ -46,7 +46,7 @@ func listContainers(ctx context.Context) (all []container, err error) {
 	return slices.DeleteFunc(all, func(c container) bool { return len(c.Names) == 0 }), nil
 }
 
-// HealthCheck implements [unit.HealthChecker]. systemd sees neither the result of a container's check, nor
+// HealthCheck implements [unit.Containers]. systemd sees neither the result of a container's check, nor
 // the end of a container of a .kube file. The first check finds out whether the image has one. If not, the
 // unit has no check until its next run: the container may have ended before that look.
 func (r *Runner) HealthCheck(name string) func(context.Context) error {

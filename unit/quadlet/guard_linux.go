@@ -40,9 +40,7 @@ type preconditioner interface {
 	SetPrecondition(ctx context.Context, name, line string) error
 }
 
-var _ unit.VolumeGuard = (*Runner)(nil)
-
-// GuardVolumes implements [unit.VolumeGuard]. It does nothing unless Config.Runner is a systemd.Runner.
+// GuardVolumes implements [unit.Containers]. It does nothing unless Config.Runner is a systemd.Runner.
 func (r *Runner) GuardVolumes(ctx context.Context, u unit.Unit, volumes []unit.Volume, isRight func(unit.Volume) bool) error {
 	runner, ok := r.runner.(preconditioner)
 	if !ok {

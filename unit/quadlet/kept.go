@@ -74,8 +74,6 @@ const (
 
 func (r *Runner) notesOf(name string) string { return filepath.Join(r.cfg.Dir, "."+name) }
 
-var _ unit.ContainerKeeper = (*Runner)(nil)
-
 // labelOf returns the value of unitLabel. It tells the containers of two Runners apart.
 func (r *Runner) labelOf(name string) string { return shortName(r.cfg.Dir) + "/" + name }
 
@@ -272,7 +270,7 @@ func (r *Runner) outdatedContainers(name string, q *quadlet, all []container) (o
 	return outdated, hasOther
 }
 
-// RemoveContainers implements [unit.ContainerKeeper].
+// RemoveContainers implements [unit.Containers].
 func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string) bool) error {
 	all, err := listContainers(ctx)
 	if err != nil {

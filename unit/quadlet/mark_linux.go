@@ -25,9 +25,7 @@ var markNamespaces = []string{"trusted", "user"}
 // diskTimeout limits the wait for the disk of a volume.
 const diskTimeout = 20 * time.Second
 
-var _ unit.VolumeMarker = (*Runner)(nil)
-
-// VolumeMark implements [unit.VolumeMarker].
+// VolumeMark implements [unit.Containers].
 func (r *Runner) VolumeMark(ctx context.Context, v unit.Volume) (string, error) {
 	return r.withFolder(ctx, v, "", func(dir *os.File, suffix string) (string, error) {
 		value := make([]byte, 256)
@@ -47,7 +45,7 @@ func (r *Runner) VolumeMark(ctx context.Context, v unit.Volume) (string, error) 
 	})
 }
 
-// MarkVolume implements [unit.VolumeMarker].
+// MarkVolume implements [unit.Containers].
 func (r *Runner) MarkVolume(ctx context.Context, v unit.Volume, mark string) error {
 	_, err := r.withFolder(ctx, v, mark, func(dir *os.File, suffix string) (_ string, err error) {
 		for _, namespace := range markNamespaces {
@@ -125,7 +123,7 @@ func (r *Runner) placeOf(ctx context.Context, v unit.Volume) (string, error) {
 
 var mounts = regexp.MustCompile(`(?i)^(Requires|Wants|BindsTo|Exec(Condition|StartPre))=.*(mount|crypt|luks|fuse|sshfs|rclone|nfs|zfs)`)
 
-// MayMount implements [unit.VolumeMarker].
+// MayMount implements [unit.Containers].
 func (r *Runner) MayMount(u unit.Unit, v unit.Volume) bool {
 	if !filepath.IsAbs(v.Name) {
 		return false

@@ -21,8 +21,6 @@ import (
 // This file is about the absolute paths and external volumes of a Compose service. A plan asks each machine for
 // those without a record, and notes its result in the unit, see composefile.Completion.
 
-var _ unit.FolderCreator = (*Runner)(nil)
-
 // FindVolume tells whether this machine has an absolute path, or a volume of Podman.
 func (r *Runner) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
 	if !path.IsAbs(name) {
@@ -103,7 +101,7 @@ func mountPointOf(name string) string {
 	return name
 }
 
-// CreateFolders implements [unit.FolderCreator]. As with Docker, they have the mode 755, and belong to root or to the
+// CreateFolders implements [unit.Containers]. As with Docker, they have the mode 755, and belong to root or to the
 // user of Owner=.
 func (r *Runner) CreateFolders(u unit.Unit, isNew func(path string) (bool, error)) error {
 	for _, f := range composefile.ReadCompletion(u.File.Values).Folders {

@@ -85,9 +85,7 @@ func hasCDIKind(device string) bool {
 	})
 }
 
-var _ unit.SupplyWatcher = (*Runner)(nil)
-
-// SupplyStamp implements [unit.SupplyWatcher]. It calls no program.
+// SupplyStamp implements [unit.Containers]. It calls no program.
 func (r *Runner) SupplyStamp(u unit.Unit, o unit.SupplyOptions) string {
 	b := unpack(u).Bundle
 	stamp := fmt.Sprint(checkPaths(b, o.Coming), checkDevices(b.Equipment()), describeFiles(append(podmanSettings(), r.cfg.Generator)...))

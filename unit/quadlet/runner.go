@@ -113,7 +113,7 @@ var _ interface {
 	unit.Runner
 	unit.Preparer
 	unit.DependencyLister
-	unit.HealthChecker
+	unit.Containers
 	unit.FactFinder
 } = (*Runner)(nil)
 

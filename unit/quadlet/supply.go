@@ -17,12 +17,7 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-var _ interface {
-	unit.Fetcher
-	unit.Supplier
-} = (*Runner)(nil)
-
-// Fetch implements [unit.Fetcher]. It pulls the images of containers, pods, .image and .kube files, and
+// Fetch implements [unit.Containers]. It pulls the images of containers, pods, .image and .kube files, and
 // builds none. It skips an image unless the files tell its name, and fails only if the start would.
 func (r *Runner) Fetch(ctx context.Context, u unit.Unit) error {
 	_, err := r.supplyImages(ctx, u, unit.SupplyOptions{})
@@ -44,7 +39,7 @@ func (r *Runner) hasHadAllHelp(u unit.Unit) bool {
 	return r.units[u.Name] != nil && len(helpers) == 0 && !isConditional
 }
 
-// Supply implements [unit.Supplier].
+// Supply implements [unit.Containers].
 func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) (unit.Images, error) {
 	if !unit.Name(u.Name).IsQuadlet() {
 		return nil, nil
@@ -167,7 +162,7 @@ func (r *Runner) runningContainers(ctx context.Context, name string, adopt bool,
 	return slices.DeleteFunc(all, func(c container) bool { return !q.owns(c.service()) || c.State != "running" }), err
 }
 
-// UseImages implements [unit.Supplier].
+// UseImages implements [unit.Containers].
 func (r *Runner) UseImages(name string, images unit.Images) {
 	references := map[string]string{}
 	for name, image := range images {
@@ -182,7 +177,7 @@ func (r *Runner) UseImages(name string, images unit.Images) {
 	r.images[name] = references
 }
 
-// KeepImages implements [unit.Supplier]. It leaves alone the images of other programs, and those of containers.
+// KeepImages implements [unit.Containers]. It leaves alone the images of other programs, and those of containers.
 func (r *Runner) KeepImages(ctx context.Context, needed []unit.Image) error {
 	return r.store.keep(ctx, needed)
 }

@@ -17,8 +17,6 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-var _ unit.VolumeKeeper = (*Runner)(nil)
-
 // volumeSettings is what a machine knows about a volume apart from its files.
 type volumeSettings struct {
 	Labels  map[string]string  `json:",omitempty"` // of a volume of Podman
@@ -26,7 +24,7 @@ type volumeSettings struct {
 	Shipped map[string]version `json:",omitempty"` // of a folder, see shippedFile
 }
 
-// InspectVolume implements [unit.VolumeKeeper].
+// InspectVolume implements [unit.Containers].
 func (r *Runner) InspectVolume(ctx context.Context, v unit.Volume) (path string, settings []byte, err error) {
 	var s volumeSettings
 	switch {
@@ -43,7 +41,7 @@ func (r *Runner) InspectVolume(ctx context.Context, v unit.Volume) (path string,
 	return path, settings, err
 }
 
-// DefineVolume implements [unit.VolumeKeeper].
+// DefineVolume implements [unit.Containers].
 func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byte) error {
 	if filepath.IsAbs(v.Name) {
 		return nil

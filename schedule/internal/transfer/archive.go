@@ -111,12 +111,11 @@ func (c *Copier) Export(ctx context.Context, name string, w io.Writer) error {
 
 // checkEpoch fails unless the files of a volume are the data that its record names. The files must exist.
 func (c *Copier) checkEpoch(ctx context.Context, v unit.Volume, recorded string) error {
-	marker, ok := c.runner.(unit.VolumeMarker)
 	takesAnyFiles := epoch.IsOpen(recorded) && !epoch.IsExcept(recorded)
-	if !ok || takesAnyFiles {
+	if c.containers == nil || takesAnyFiles {
 		return nil
 	}
-	mark, err := marker.VolumeMark(ctx, v)
+	mark, err := c.containers.VolumeMark(ctx, v)
 	if errors.Is(err, errors.ErrUnsupported) {
 		mark = epoch.Unmarked
 	} else if err != nil {
@@ -221,8 +220,7 @@ func (v incoming) unpack(ctx context.Context, r io.Reader) (string, error) {
 }
 
 func (c *Copier) renewEpochs(ctx context.Context, records []record.Volume) error {
-	marker, ok := c.runner.(unit.VolumeMarker)
-	if !ok {
+	if c.containers == nil {
 		return nil
 	}
 	for _, r := range records {
@@ -231,7 +229,7 @@ func (c *Copier) renewEpochs(ctx context.Context, records []record.Volume) error
 			continue
 		}
 		mark := epoch.New(time.Now())
-		switch err := marker.MarkVolume(ctx, place, mark); {
+		switch err := c.containers.MarkVolume(ctx, place, mark); {
 		case errors.Is(err, errors.ErrUnsupported):
 			mark = epoch.Unmarked
 		case errors.Is(err, fs.ErrNotExist): // a part that the tar file lacks

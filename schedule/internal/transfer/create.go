@@ -38,10 +38,7 @@ func newVolume(name string) (unit.Volume, error) {
 // Create makes a volume from a tar file. The volume appears only after the whole file has arrived, and
 // gets its record with its first unit.
 func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
-	places, ok := c.runner.(interface {
-		VolumePath(context.Context, unit.Volume) (string, error)
-	})
-	if !ok {
+	if c.containers == nil {
 		return errors.New("this machine has no Podman")
 	}
 	volume, err := newVolume(name)
@@ -58,7 +55,7 @@ func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	if err := c.checkNew(ctx, v.Volume); err != nil {
 		return err
 	}
-	files, err := places.VolumePath(ctx, v.Volume)
+	files, err := c.containers.VolumePath(ctx, v.Volume)
 	if err != nil {
 		return err
 	}

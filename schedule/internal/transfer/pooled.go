@@ -50,7 +50,7 @@ const dataName, manifestName = "_data", "volume.json"
 // manifest has all that another machine needs to know about a volume, because a dead source cannot answer.
 type manifest struct {
 	unit.Volume
-	// Settings are those of unit.VolumeKeeper, as the machine with the subvolume Live has them.
+	// Settings are those of unit.Containers, as the machine with the subvolume Live has them.
 	Settings []byte   `json:",omitempty"`
 	Live     string   `json:",omitempty"`
 	Parents  []parent `json:",omitempty"`

@@ -131,8 +131,8 @@ func makeParents(dir string, like []parent) error {
 }
 
 func (c *Copier) define(ctx context.Context, v incoming) error {
-	if keeper, ok := c.runner.(unit.VolumeKeeper); ok {
-		return keeper.DefineVolume(ctx, v.Volume, v.Settings)
+	if c.containers != nil {
+		return c.containers.DefineVolume(ctx, v.Volume, v.Settings)
 	}
 	return nil
 }

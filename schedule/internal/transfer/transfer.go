@@ -41,22 +41,24 @@ const silenceLimit = 5 * time.Minute
 
 // Copier is both ends of a transfer on one machine. It implements agent.Copier.
 type Copier struct {
-	reg       *recordstore.Registry
-	runner    unit.Runner
-	machine   string
-	transport http.RoundTripper
-	busy      chan struct{} // has an element during Copy: a cancelled call must end before the next begins
+	reg        *recordstore.Registry
+	runner     unit.Runner
+	containers unit.Containers // the runner, or nil if it runs no containers
+	machine    string
+	transport  http.RoundTripper
+	busy       chan struct{} // has an element during Copy: a cancelled call must end before the next begins
 }
 
 // New returns the Copier of a machine.
 func New(reg *recordstore.Registry, runner unit.Runner, machineID string, transport http.RoundTripper) *Copier {
-	return &Copier{reg, runner, machineID, transport, make(chan struct{}, 1)}
+	containers, _ := runner.(unit.Containers)
+	return &Copier{reg, runner, containers, machineID, transport, make(chan struct{}, 1)}
 }
 
 // summary describes a volume on the source.
 type summary struct {
 	filetree.Usage
-	Settings []byte `json:"settings,omitempty"` // see unit.VolumeKeeper
+	Settings []byte `json:"settings,omitempty"` // see unit.Containers
 	Changes  []byte `json:"changes"`            // see filetree.ChangeTimes
 
 	Parents []parent `json:"parents,omitempty"` // the folders above the volume, the nearest first
@@ -151,9 +153,9 @@ func (c *Copier) checkLinks(ctx context.Context, m record.Move, v unit.Volume, r
 
 // inspect returns the place of a volume on this machine. If that is a link, it returns the link's target.
 func (c *Copier) inspect(ctx context.Context, v unit.Volume) (path string, settings []byte, err error) {
-	switch keeper, ok := c.runner.(unit.VolumeKeeper); {
-	case ok:
-		path, settings, err = keeper.InspectVolume(ctx, v)
+	switch {
+	case c.containers != nil:
+		path, settings, err = c.containers.InspectVolume(ctx, v)
 	case filepath.IsAbs(v.Name):
 		path = v.Name
 	default:

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
@@ -25,13 +26,15 @@ import (
 
 type disk struct {
 	unit.Runner
+	containertest.Base
 	dir string
 }
+
+var _ unit.Containers = disk{}
 
 func (d disk) InspectVolume(_ context.Context, v unit.Volume) (string, []byte, error) {
 	return d.dir + "/" + v.Name, nil, nil
 }
-func (disk) DefineVolume(context.Context, unit.Volume, []byte) error { return nil }
 
 // source serves a request in the goroutine of its client.
 type source struct {
