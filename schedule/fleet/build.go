@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/buildcontext"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
@@ -21,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
-// buildSweepInterval is the time between two calls of quadlet.Runner.SweepBuilds.
+// buildSweepInterval is the time between two calls of SweepBuilds.
 const buildSweepInterval = time.Hour
 
 // builder is the api.Builder of a machine. It passes a build on if another machine suits it better.
@@ -92,7 +93,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
 	o := quadlet.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
-	id, err := f.podman.Build(ctx, b, o)
+	id, err := friend.Of(f.podman).Images().Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
@@ -129,7 +130,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 			return nil, fmt.Errorf("the loaded base %s is not for %s: add that architecture with fleetctl image load --add", name, b.Arch)
 		}
 		base.IDs = map[string]string{b.Arch: id}
-		if err := f.podman.CopyImage(ctx, base); err != nil {
+		if err := friend.Of(f.podman).Images().CopyImage(ctx, base); err != nil {
 			return nil, fmt.Errorf("get the loaded base %s: %w", name, err)
 		}
 		flags = append(flags, prefix+"container-image://"+id)
@@ -154,7 +155,7 @@ func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]s
 // sweepBuilds removes old build caches and records until ctx ends.
 func (f *Fleet) sweepBuilds(ctx context.Context) error {
 	for ok := f.podman != nil; ok; {
-		if err := f.podman.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
+		if err := friend.Of(f.podman).Images().SweepBuilds(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
 		}
 		f.collectBuilds(ctx)

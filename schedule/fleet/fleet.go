@@ -38,6 +38,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -137,7 +138,7 @@ type Fleet struct {
 	engine   *engine.Engine
 	api      *api.Server
 	copier   *transfer.Copier
-	peers    *quadlet.Peers  // nil without Config.ShareImages
+	peers    *http.Client    // for the images of other machines; nil without Config.ShareImages
 	services *systemd.Runner // nil with the caller's Runner
 
 	containers unit.Containers // Config.Runner, or nil if it runs no containers
@@ -182,9 +183,6 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	transport := &http.Transport{
 		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: dialer.DialContext,
 	}
-	if cfg.ShareImages {
-		f.peers = &quadlet.Peers{URLs: f.peerURLs, Client: &http.Client{Transport: transport}}
-	}
 	if cfg.Runner == nil {
 		if err := f.openSystemd(ctx); err != nil {
 			return err
@@ -192,6 +190,12 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.containers, _ = cfg.Runner.(unit.Containers)
 	f.podman, _ = cfg.Runner.(*quadlet.Runner)
+	if cfg.ShareImages {
+		f.peers = &http.Client{Transport: transport}
+		if f.podman != nil {
+			friend.Of(f.podman).Images().UsePeers(f.peerURLs, f.peers)
+		}
+	}
 	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool
 	if cfg.Pool != nil {
@@ -254,7 +258,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Address: cfg.Machine.PublicIP, Peers: f.peers})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Address: cfg.Machine.PublicIP})
 	return err
 }
 
@@ -347,7 +351,7 @@ func (f *Fleet) Conditions(ctx context.Context) record.Conditions { return f.age
 func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	all := record.Conditions{}
 	if f.podman != nil {
-		if err := f.podman.PodmanErr(ctx); err != nil {
+		if err := friend.Of(f.podman).PodmanErr(ctx); err != nil {
 			all[record.CannotContain] = err.Error()
 		}
 	}
@@ -381,10 +385,11 @@ func (f *Fleet) Volumes() http.Handler {
 // States returns the states of the units on this machine. It needs no store.
 func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }
 
-// Forwards is [quadlet.Runner.Forwards]. With another Runner it yields nothing.
+// Forwards yields the private addresses of the running containers, and again after each change. With another Runner than
+// a [quadlet.Runner] it yields nothing.
 func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
 	if f.podman != nil {
-		return f.podman.Forwards(ctx)
+		return friend.Of(f.podman).Forwards(ctx)
 	}
 	return func(func([]quadlet.Forward) bool) {}
 }

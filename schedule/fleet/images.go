@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
@@ -41,12 +42,12 @@ func (f *Fleet) Images() http.Handler {
 		case f.podman == nil:
 			http.Error(w, "this machine has no images", http.StatusNotFound)
 		case r.Method != http.MethodPut:
-			f.podman.ServeImage(w, r)
+			friend.Of(f.podman).Images().ServeImage(w, r)
 		default:
 			name, id := r.URL.Query().Get("name"), r.URL.Query().Get("id")
-			err := f.podman.CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
+			err := friend.Of(f.podman).Images().CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
 			if err == nil {
-				_, err = f.podman.HoldImage(r.Context(), name, id)
+				_, err = friend.Of(f.podman).Images().HoldImage(r.Context(), name, id)
 			}
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)) // the copy may have outlasted the server's
 			if err != nil {
@@ -100,7 +101,7 @@ func (f *Fleet) copyKeptImages(ctx context.Context) error {
 	machines, unknown := f.imageMachines(ctx)
 	for _, image := range images {
 		if i := slices.IndexFunc(rankKeepers(machines, image), f.isSelf); i >= 0 && i < keeperCount {
-			err = errors.Join(err, f.podman.CopyImage(ctx, image))
+			err = errors.Join(err, friend.Of(f.podman).Images().CopyImage(ctx, image))
 		}
 	}
 	return errors.Join(err, unknown)
@@ -111,7 +112,7 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.W
 	if f.podman == nil {
 		return unit.Image{}, errors.New("this machine has no Podman")
 	}
-	image, err := f.podman.HoldImage(ctx, name, id)
+	image, err := friend.Of(f.podman).Images().HoldImage(ctx, name, id)
 	if err != nil {
 		return image, err
 	}
@@ -123,7 +124,7 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.W
 
 // hasImage reports whether any machine has the image with an ID.
 func (f *Fleet) hasImage(ctx context.Context, id string) bool {
-	return f.podman != nil && f.podman.HasImage(ctx, id)
+	return f.podman != nil && friend.Of(f.podman).Images().HasImage(ctx, id)
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
@@ -153,7 +154,7 @@ func (f *Fleet) sendImage(ctx context.Context, m record.Machine, image unit.Imag
 		if err != nil {
 			return err
 		}
-		resp, err := f.peers.Client.Do(req)
+		resp, err := f.peers.Do(req)
 		if err != nil {
 			return err
 		}
@@ -178,7 +179,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	if f.podman == nil || self < 0 {
 		return f.passOn(ctx, slices.DeleteFunc(machines, f.isSelf), archive, o)
 	}
-	images, err := f.podman.LoadImages(ctx, archive)
+	images, err := friend.Of(f.podman).Images().LoadImages(ctx, archive)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -48,7 +49,7 @@ func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, def
 	if err != nil {
 		return nil, err
 	}
-	return runner.ImageCheck(ctx, u, unit.SupplyOptions{Images: images}, defaulted)
+	return friend.Of(runner).ImageCheck(ctx, u, unit.SupplyOptions{Images: images}, defaulted)
 }
 
 // ImageVolumes implements [api.VolumeInspector].
@@ -68,14 +69,14 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 		return nil, err
 	}
 	if !prepare {
-		targets, _, err := runner.ImageVolumes(ctx, u, o, false)
+		targets, _, err := friend.Of(runner).ImageVolumes(ctx, u, o, false)
 		return targets, err
 	}
 	o.Login, err = f.cfg.records().Login(ctx)
 	if _, isInvalid := errors.AsType[*record.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
 		return nil, err
 	}
-	targets, fetched, err := runner.ImageVolumes(ctx, u, o, true)
+	targets, fetched, err := friend.Of(runner).ImageVolumes(ctx, u, o, true)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +134,7 @@ func (f puller) nextImages(ctx context.Context, u unit.Unit, mayRefresh bool) (u
 
 // adopt saves the anonymous volumes of a unit. Their records keep its next version on this machine.
 func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next record.Unit, self record.Machine) error {
-	names, err := runner.AdoptVolumes(ctx, unit.Unit{Name: next.Name, File: next.File})
+	names, err := friend.Of(runner).AdoptVolumes(ctx, unit.Unit{Name: next.Name, File: next.File})
 	if err != nil || len(names) == 0 {
 		return err
 	}
@@ -183,7 +184,7 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 
 // findVolume adds the mark to the answer about an absolute path, or a volume of Podman.
 func findVolume(ctx context.Context, runner *quadlet.Runner, place string) (unit.VolumePresence, error) {
-	found, err := runner.FindVolume(ctx, place)
+	found, err := friend.Of(runner).FindVolume(ctx, place)
 	if err != nil || !found.Exists || found.IsEmpty {
 		return found, err
 	}

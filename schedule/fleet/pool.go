@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/copies"
@@ -44,7 +45,7 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
 	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
-	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: f.podman}
+	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
 	f.keeper = copies.New(copies.Config{
 		Registry: cfg.records(), Machine: cfg.Machine, Runner: f.podman, Disk: disk,
 		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,

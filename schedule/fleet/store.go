@@ -5,13 +5,15 @@ package fleet
 import (
 	"context"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/localclient"
 )
 
-// CheckStoreAccess is [quadlet.Runner.CheckStoreAccess]. With another Runner, it refuses all containers.
+// CheckStoreAccess returns an error if a control group belongs to a container that may not use the store, see
+// [unit.StoreAccess]. With another Runner than that of package quadlet, it refuses all containers.
 func (f *Fleet) CheckStoreAccess(ctx context.Context, cgroup string) error {
 	if f.podman != nil {
-		return f.podman.CheckStoreAccess(ctx, cgroup)
+		return friend.Of(f.podman).CheckStoreAccess(ctx, cgroup)
 	}
 	return localclient.RefuseContainer(cgroup)
 }

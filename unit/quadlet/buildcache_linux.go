@@ -37,8 +37,8 @@ const (
 //	DIR/running                exists during a build, and lists the containers of other builders
 type buildCache struct{ dir string }
 
-func (r *Runner) buildCache() buildCache {
-	return buildCache{filepath.Join(StorageDir(), "strake-build", shortName(r.cfg.Dir))}
+func (s *imageStore) cache() buildCache {
+	return buildCache{filepath.Join(StorageDir(), "strake-build", shortName(s.dir))}
 }
 
 func (c buildCache) path(name string) string { return filepath.Join(c.dir, name) }
@@ -46,14 +46,14 @@ func (c buildCache) path(name string) string { return filepath.Join(c.dir, name)
 // SweepBuilds removes what a build has left at a crash, and the cache of builds that are older than 14 days. It
 // removes the whole cache if the disk has less than 10 % and less than 10 GiB free. Images that units need stay.
 // During a build it does nothing.
-func (r *Runner) SweepBuilds(ctx context.Context) error {
+func (s *imageStore) SweepBuilds(ctx context.Context) error {
 	select {
-	case r.buildTurn <- struct{}{}:
-		defer func() { <-r.buildTurn }()
+	case s.buildTurn <- struct{}{}:
+		defer func() { <-s.buildTurn }()
 	default:
 		return nil
 	}
-	c := r.buildCache()
+	c := s.cache()
 	if _, err := os.Stat(c.dir); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}

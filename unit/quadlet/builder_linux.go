@@ -34,7 +34,7 @@ const (
 	stopTimeout = 5 * time.Second
 )
 
-// BuildOptions are the options of [Runner.Build].
+// BuildOptions are the options of [Store.Build].
 type BuildOptions struct {
 	// Context is a tar file. Required. Build reads it to its end before it writes to Output.
 	Context io.Reader
@@ -47,27 +47,27 @@ type BuildOptions struct {
 	Bridge string
 }
 
-// Build builds an image on this machine, and returns its ID. Pass the ID to [Runner.HoldImage]. The machine runs
+// Build builds an image on this machine, and returns its ID. Pass the ID to [Store.HoldImage]. The machine runs
 // one build at a time. Build deletes the context before it returns, and keeps the layers as a cache: call
-// [Runner.SweepBuilds] at the start and then each hour.
-func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id string, err error) {
+// [Store.SweepBuilds] at the start and then each hour.
+func (s *imageStore) Build(ctx context.Context, b unit.Build, o BuildOptions) (id string, err error) {
 	for _, flag := range b.Flags {
 		if !portableFlag.MatchString(flag) {
 			name, _, _ := strings.Cut(flag, "=")
 			return "", fmt.Errorf("a build cannot have the flag %q, or not with this value", name)
 		}
 	}
-	dir, err := r.TempDir()
+	dir, err := s.tempDir()
 	if err != nil {
 		return "", err
 	}
 	defer os.RemoveAll(dir)
-	job := buildJob{Build: b, dir: dir, cache: r.buildCache()}
+	job := buildJob{Build: b, dir: dir, cache: s.cache()}
 	if err := job.prepare(ctx, o); err != nil {
 		return "", err
 	}
 	output := cmp.Or(o.Output, io.Discard)
-	release, err := r.awaitBuildTurn(ctx, output)
+	release, err := s.awaitBuildTurn(ctx, output)
 	if err != nil {
 		return "", err
 	}
@@ -92,16 +92,16 @@ func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id st
 	return id, errors.Join(end(), job.cache.keep(ending, b.Image, id))
 }
 
-func (r *Runner) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
-	release = func() { <-r.buildTurn }
+func (s *imageStore) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
+	release = func() { <-s.buildTurn }
 	select {
-	case r.buildTurn <- struct{}{}:
+	case s.buildTurn <- struct{}{}:
 		return release, nil
 	default:
 		fmt.Fprintln(output, "Waiting for another build on this machine")
 	}
 	select {
-	case r.buildTurn <- struct{}{}:
+	case s.buildTurn <- struct{}{}:
 		return release, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()

@@ -31,7 +31,7 @@ type imageCheck struct {
 // ImageCheck returns the settings that a container must take from the check of its image, such as "HealthRetries=5".
 // The defaulted keys count as missing in the unit. A name stands for its image in o.Images, if there is one. If the
 // machine lacks the image, the error is a [*unit.LackError].
-func (r *Runner) ImageCheck(ctx context.Context, u unit.Unit, o unit.SupplyOptions, defaulted []string) ([]string, error) {
+func (r plumbing) ImageCheck(ctx context.Context, u unit.Unit, o unit.SupplyOptions, defaulted []string) ([]string, error) {
 	uses := unit.ProfileOf(u.Name, u.File).Images
 	if len(uses) == 0 {
 		return nil, nil

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
+	"os"
 	"path"
 	"regexp"
 	"runtime"
@@ -30,7 +32,9 @@ import (
 //	localhost/strake/NAME:ID   it comes from a build, an archive or a peer
 type imageStore struct {
 	dir   string // for the files with logins
-	peers *Peers // may be nil
+	peers *peers // may be nil
+
+	buildTurn chan struct{} // full during a build and a sweep of its cache
 
 	sends  chan struct{} // has an element for each image that is on its way to a peer
 	copies sync.Map      // by ID, a channel that closes when the copy from a peer ends
@@ -43,6 +47,24 @@ type imageStore struct {
 	kept     string       // what the last keep without work has seen; guarded by mu
 	imageFinder
 }
+
+// newImageStore returns a Store that keeps its files with logins in dir. It removes the temporary files of an earlier
+// Store with that dir.
+func newImageStore(dir string) *imageStore {
+	s := &imageStore{dir: dir, buildTurn: make(chan struct{}, 1), sends: make(chan struct{}, maxSends)}
+	_ = os.RemoveAll(s.tempRoot()) // a broken disk of Podman must not keep plain units from running
+	return s
+}
+
+// UsePeers lets the Store copy the images that the machine lacks. Call it before all other methods. Without it, an own
+// image runs only on the machine that has it. urls returns where the other machines serve [Store.ServeImage]. The client
+// must have no time limit.
+func (s *imageStore) UsePeers(urls func(context.Context) ([]string, error), client *http.Client) {
+	s.peers = &peers{URLs: urls, Client: client}
+}
+
+// runningImage is the image of a running container.
+type runningImage struct{ Name, ID string }
 
 const byDigest = "_"
 
@@ -78,7 +100,7 @@ func isLocal(use podman.ImageUse) bool {
 //  3. A running container keeps its image.
 //  4. The image of o.Images must be there, comes from a peer, or is pulled.
 //  5. The name means what it would mean for "podman run".
-func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.SupplyOptions, running []container) (unit.Image, error) {
+func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.SupplyOptions, running []runningImage) (unit.Image, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	want, isPinned := o.Images[use.Name]
@@ -91,11 +113,11 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 		return unit.Image{}, s.checkLocal(ctx, use.Name)
 	}
 	name, repository := use.Name, ""
-	i := slices.IndexFunc(running, func(c container) bool { return shortImageName(c.Image) == shortImageName(name) })
+	i := slices.IndexFunc(running, func(c runningImage) bool { return shortImageName(c.Name) == shortImageName(name) })
 	isRunning := i >= 0
 	if isRunning {
-		name, use.Policy = running[i].ImageID, "missing"
-		repository, _ = splitImageName(running[i].Image)
+		name, use.Policy = running[i].ID, "missing"
+		repository, _ = splitImageName(running[i].Name)
 	} else if isPinned && !o.Pull {
 		return s.getPinned(ctx, use, want, o)
 	}

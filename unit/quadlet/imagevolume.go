@@ -40,7 +40,7 @@ const adoptedDir = ".adopted"
 // ImageVolumes returns the paths at which the image of a container has a VOLUME, and the unit mounts nothing. A name
 // stands for its image in o.Images, if there is one. If the machine lacks the image, the error is a [*unit.LackError].
 // With fetch, ImageVolumes first gets the image as Supply does, and returns it.
-func (r *Runner) ImageVolumes(ctx context.Context, u unit.Unit, o unit.SupplyOptions, fetch bool) (targets []string, fetched unit.Images, err error) {
+func (r plumbing) ImageVolumes(ctx context.Context, u unit.Unit, o unit.SupplyOptions, fetch bool) (targets []string, fetched unit.Images, err error) {
 	uses := unit.ProfileOf(u.Name, u.File).Images
 	if len(uses) == 0 {
 		return nil, nil, nil
@@ -100,7 +100,7 @@ func MountTargets(u unit.Unit) (targets, containers []string) {
 
 // AdoptVolumes gives the anonymous volumes of a loaded unit the names that they have in its next version, which is
 // a Compose service. The unit runs on. The result has these names, also from earlier calls. Supply calls it, too.
-func (r *Runner) AdoptVolumes(ctx context.Context, next unit.Unit) (names []string, _ error) {
+func (r plumbing) AdoptVolumes(ctx context.Context, next unit.Unit) (names []string, _ error) {
 	q := r.quadlet(next.Name)
 	p := unpack(next).Parts[0]
 	if q == nil || !p.IsComposeService() {
@@ -147,7 +147,7 @@ func (r *Runner) adoptAhead(ctx context.Context, next unit.Unit) error {
 	if q := r.quadlet(next.Name); q == nil || q.Definition != "" {
 		return nil
 	}
-	if _, err := r.AdoptVolumes(ctx, next); err != nil {
+	if _, err := (plumbing{r}).AdoptVolumes(ctx, next); err != nil {
 		return &unit.LackError{Reason: err.Error()} // only a lack stops a rollout
 	}
 	return nil

@@ -22,7 +22,7 @@ import (
 // those without a record, and notes its result in the unit, see composefile.Completion.
 
 // FindVolume tells whether this machine has an absolute path, or a volume of Podman.
-func (r *Runner) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
+func (r plumbing) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
 	if !path.IsAbs(name) {
 		return findPodmanVolume(ctx, name)
 	}

@@ -233,7 +233,8 @@ func (b *bundler) readBuilds(lean *unit.File) (*Builds, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, use := range unpack(unit.Unit{Name: b.Name, File: detached}).Images() {
+	detachedMain, detachedFiles := detached.SplitFiles()
+	for _, use := range openBundle(b.Name, detachedMain, detachedFiles).Images() {
 		for _, r := range builds.all {
 			switch {
 			case use.Name != r.Image || slices.Contains(builds.Recipes, r):

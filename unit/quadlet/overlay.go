@@ -29,7 +29,7 @@ type Overlay struct {
 	// Compose send to 127.0.0.11, see [ResolverClient]. Default: these find only the containers of one machine.
 	DNS netip.AddrPort
 	// Subnet returns the IPv4 subnet of this machine. Each container on a bridge gets a private address from it,
-	// see [Runner.Forwards]. Default: none does.
+	// see Forwards. Default: none does.
 	Subnet func() (netip.Prefix, error)
 }
 

@@ -26,10 +26,9 @@ import (
 // newImageLife is the time for which a machine keeps a new image that no unit names yet.
 const newImageLife = 6 * time.Hour
 
-// HoldImage makes an image of this machine an own image, for example after a build. KeepImages spares it for six
-// hours, or until the Runner ends. The name is the one in the files of the units.
-func (r *Runner) HoldImage(ctx context.Context, name, id string) (unit.Image, error) {
-	s := &r.store
+// HoldImage makes an image of this machine an own image, for example after a build. Keep spares it for six
+// hours, or until the program ends. The name is the one in the files of the units.
+func (s *imageStore) HoldImage(ctx context.Context, name, id string) (unit.Image, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	found, err := s.findID(ctx, strings.TrimPrefix(id, "sha256:"))
@@ -42,9 +41,8 @@ func (r *Runner) HoldImage(ctx context.Context, name, id string) (unit.Image, er
 	return image, s.tagCopy(ctx, found, repository)
 }
 
-// CopyImage gets an own image from the [Peers] for all its architectures, unless the machine has it.
-func (r *Runner) CopyImage(ctx context.Context, image unit.Image) (err error) {
-	s := &r.store
+// CopyImage gets an own image from the peers for all its architectures, unless the machine has it.
+func (s *imageStore) CopyImage(ctx context.Context, image unit.Image) (err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, id := range slices.Sorted(maps.Values(image.IDs)) {
@@ -55,14 +53,14 @@ func (r *Runner) CopyImage(ctx context.Context, image unit.Image) (err error) {
 	return err
 }
 
-// HasImage reports whether this machine or one of its [Peers] has the image with an ID.
-func (r *Runner) HasImage(ctx context.Context, id string) bool {
-	if found, _ := r.store.findID(ctx, id); found.ID != "" { // after an error, a peer may have it
+// HasImage reports whether this machine or one of its peers has the image with an ID.
+func (s *imageStore) HasImage(ctx context.Context, id string) bool {
+	if found, _ := s.findID(ctx, id); found.ID != "" { // after an error, a peer may have it
 		return true
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	offers, err := r.store.offers(ctx, id)
+	offers, err := s.offers(ctx, id)
 	if err != nil {
 		return false
 	}
@@ -72,8 +70,7 @@ func (r *Runner) HasImage(ctx context.Context, id string) bool {
 
 // LoadImages reads the output of "docker save" or "podman save", and holds its images as HoldImage does. It
 // returns them by their names in the archive. These names keep their meaning for Podman.
-func (r *Runner) LoadImages(ctx context.Context, archive io.Reader) (unit.Images, error) {
-	s := &r.store
+func (s *imageStore) LoadImages(ctx context.Context, archive io.Reader) (unit.Images, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	dir, err := s.tempDir()
@@ -162,9 +159,7 @@ func (s *imageStore) tagCopy(ctx context.Context, found storedImage, repository 
 	return nil
 }
 
-// TempDir makes a folder on the disk of Podman's images. The caller removes it. After a crash, Open does.
-func (r *Runner) TempDir() (string, error) { return r.store.tempDir() }
-
+// tempDir makes a folder on the disk of Podman's images. The caller removes it. After a crash, New does.
 func (s *imageStore) tempDir() (string, error) {
 	if err := os.MkdirAll(s.tempRoot(), 0o711); err != nil { // it may create the folder of Podman
 		return "", err
@@ -172,7 +167,7 @@ func (s *imageStore) tempDir() (string, error) {
 	return os.MkdirTemp(s.tempRoot(), "")
 }
 
-// tempRoot differs for each Config.Dir, so that a Runner removes only its own files.
+// tempRoot differs for each dir, so that a Store removes only its own files.
 func (s *imageStore) tempRoot() string {
 	return filepath.Join(StorageDir(), "strake-tmp", shortName(s.dir))
 }

@@ -22,17 +22,15 @@ import (
 	"github.com/strakeproject/strake/internal/imagearchive"
 )
 
-// Peers are the machines that hand images to each other. A copy has these steps:
+// peers are the machines that hand images to each other. A copy has these steps:
 //
 //  1. The receiver asks all peers with GET ?id=ID. Each peer that has the image answers with an offer.
 //  2. The receiver sends the layers that it has with POST ?id=ID. The peer streams the output of "podman save"
 //     without these layers.
 //  3. The receiver unpacks the stream on the disk of Podman, and checks the ID and each layer.
 //  4. Podman pulls the image from that folder. So a stream that ends early never reaches Podman.
-type Peers struct {
-	// URLs returns where the other machines serve [Runner.ServeImage].
-	URLs func(context.Context) ([]string, error)
-	// Client must have no time limit.
+type peers struct {
+	URLs   func(context.Context) ([]string, error)
 	Client *http.Client
 }
 
@@ -64,9 +62,9 @@ type copyRequest struct {
 // errNoPeer means that no other machine has an image.
 var errNoPeer = errors.New("no other machine has it")
 
-// ServeImage hands the images of this machine to [Peers]. It checks no credentials: serve it only behind mutual TLS.
-func (r *Runner) ServeImage(w http.ResponseWriter, req *http.Request) {
-	found, err := r.store.findID(req.Context(), req.URL.Query().Get("id"))
+// ServeImage hands the images of this machine to its peers. It checks no credentials: serve it only behind mutual TLS.
+func (s *imageStore) ServeImage(w http.ResponseWriter, req *http.Request) {
+	found, err := s.findID(req.Context(), req.URL.Query().Get("id"))
 	switch {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -77,7 +75,7 @@ func (r *Runner) ServeImage(w http.ResponseWriter, req *http.Request) {
 		_ = json.NewEncoder(w).Encode(o)
 	default:
 		out := &patientWriter{w: w}
-		err := r.store.send(req.Context(), out, found, req.Body)
+		err := s.send(req.Context(), out, found, req.Body)
 		if err != nil && out.hasBegun {
 			panic(http.ErrAbortHandler)
 		} else if err != nil {
@@ -188,7 +186,7 @@ func (s *imageStore) ask(ctx context.Context, url string) offer {
 	return o
 }
 
-func (p *Peers) request(ctx context.Context, method, url string, body []byte) (io.ReadCloser, error) {
+func (p *peers) request(ctx context.Context, method, url string, body []byte) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return nil, err

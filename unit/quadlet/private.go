@@ -103,7 +103,7 @@ const (
 
 // Forwards yields the Forwards of all running containers until ctx ends. The caller puts them into the kernel. It
 // yields after each change and at least every two seconds, so the caller can repair its rules. Only one loop may run.
-func (r *Runner) Forwards(ctx context.Context) iter.Seq[[]Forward] {
+func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]Forward] {
 	return func(yield func([]Forward) bool) {
 		var last []Forward
 		var due time.Time

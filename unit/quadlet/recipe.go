@@ -85,10 +85,6 @@ var flagOfKey = map[string]string{
 }
 
 var (
-	// portableFlag matches the flags that mean the same on each machine.
-	portableFlag = regexp.MustCompile(`(?s)^--(no-cache|pull|squash|squash-all|network=(host|none|private|default)|build-arg=[^=]+=.*|env=[^=]+=.*|` +
-		`build-context=[^=]+=container-image://[0-9a-f]{64}|` +
-		`(add-host|annotation|dns|dns-option|dns-search|label|no-cache|pull|retry|retry-delay|shm-size|target|tls-verify|ulimit)=.*)$`)
 	// needlessFlag matches the flags that the machine sets itself.
 	needlessFlag = regexp.MustCompile(`^--(format=.*|layers|force-rm)$`)
 	// fullNameFlag matches the flag with which package compose completes a short name for a machine's own build.
@@ -341,3 +337,8 @@ func openContext(folder fs.FS, name string) (fs.FS, error) {
 	}
 	return dir, err
 }
+
+// portableFlag matches the flags that mean the same on each machine.
+var portableFlag = regexp.MustCompile(`(?s)^--(no-cache|pull|squash|squash-all|network=(host|none|private|default)|build-arg=[^=]+=.*|env=[^=]+=.*|` +
+	`build-context=[^=]+=container-image://[0-9a-f]{64}|` +
+	`(add-host|annotation|dns|dns-option|dns-search|label|no-cache|pull|retry|retry-delay|shm-size|target|tls-verify|ulimit)=.*)$`)

@@ -30,6 +30,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -61,8 +62,6 @@ type Config struct {
 	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
 	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
 	Address netip.Addr
-	// Peers have the images that this machine lacks. Default: an own image runs only on the machine that has it.
-	Peers *Peers
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -73,11 +72,13 @@ type Config struct {
 //
 // All other units go to the other Runner unchanged.
 type Runner struct {
+	door
+
 	cfg     Config
 	runner  unit.Runner
 	version podmanVersion
 	podman  podmanQueue
-	store   imageStore
+	store   *imageStore
 	overdue atomic.Int32 // number of health checks for Err
 	listed  sharedList
 	trouble podmanTrouble
@@ -85,8 +86,7 @@ type Runner struct {
 	salt   string                            // keeps the name of a folder from telling the values in it, see hide
 	makers atomic.Pointer[map[string]string] // see serviceOf
 
-	buildTurn chan struct{} // full during a build and a sweep of its cache
-	adopting  sync.Mutex    // held in AdoptVolumes; locked before files
+	adopting sync.Mutex // held in AdoptVolumes; locked before files
 
 	marks  singleflight.Group // see withFolder
 	places sync.Map           // the path of each volume of Podman that has had a look at its mark
@@ -108,6 +108,14 @@ type Runner struct {
 	supplied   map[string]unit.Images
 	suppliedAt string
 }
+
+type door = friend.Door[plumbing]
+
+// plumbing has the methods that only package schedule/fleet calls.
+type plumbing struct{ *Runner }
+
+// Images returns the images of the machine.
+func (r plumbing) Images() *imageStore { return r.store }
 
 var _ interface {
 	unit.Runner
@@ -135,14 +143,12 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet config: %w", err)
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
-	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
-	r.buildTurn = make(chan struct{}, 1)
+	r.images, r.listed.turn = map[string]map[string]string{}, make(chan struct{}, 1)
 	r.started = make(chan struct{}, 1)
 	r.salt = rand.Text()
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
-	r.store.peers = cfg.Peers
-	r.store.sends = make(chan struct{}, maxSends)
-	_ = os.RemoveAll(r.store.tempRoot()) // a broken disk of Podman must not keep plain units from running
+	r.store = newImageStore(cfg.Dir)
+	r.door = friend.NewDoor(plumbing{r})
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}

@@ -31,7 +31,7 @@ func mayUseStore(u unit.Unit) bool {
 //
 // A container that a plain service has started has no trace of that service. So all containers without a Quadlet
 // file may use the store while one plain service on the machine has that right.
-func (r *Runner) CheckStoreAccess(ctx context.Context, cgroup string) error {
+func (r plumbing) CheckStoreAccess(ctx context.Context, cgroup string) error {
 	place := localclient.Locate(cgroup)
 	if place.Service == "" && place.PodmanID != "" { // as with a .kube file
 		var err error

@@ -5,6 +5,8 @@ package quadlet_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/strakeproject/strake/internal/friend"
 )
 
 func TestOnlyTheContainersOfAUnitWithTheRightUseTheStore(t *testing.T) {
@@ -31,7 +33,7 @@ func TestOnlyTheContainersOfAUnitWithTheRightUseTheStore(t *testing.T) {
 		"/docker-" + id + ".scope/open.service": false,
 		"/user.slice/session-1.scope":           true,
 	} {
-		if err := b.CheckStoreAccess(t.Context(), cgroup); (err == nil) != want {
+		if err := friend.Of(b.Runner).CheckStoreAccess(t.Context(), cgroup); (err == nil) != want {
 			t.Errorf("%s: got %v, want the access %v", cgroup, err, want)
 		}
 	}

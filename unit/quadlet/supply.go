@@ -120,17 +120,17 @@ func awaitsMount(name string) bool {
 // supplyImages gets all images that it can. The error is the worst one.
 func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOptions) (_ unit.Images, worst error) {
 	uses := slices.DeleteFunc(unpack(u).Images(), func(use podman.ImageUse) bool { return use.Obstacle != "" })
-	running, err := r.runningContainers(ctx, u.Name, o.Adopt, uses)
+	running, err := r.runningImages(ctx, u.Name, o.Adopt, uses)
 	if err != nil {
 		return nil, err
 	}
-	images := unit.Images{}
+	found := unit.Images{}
 	if o.Images == nil {
 		o.Images = u.File.Images()
 		maps.DeleteFunc(o.Images, func(_ string, image unit.Image) bool { return !image.IsOwn() })
 	}
 	for _, use := range uses {
-		if _, done := images[use.Name]; done {
+		if _, done := found[use.Name]; done {
 			continue
 		}
 		image, err := r.store.get(ctx, use, o, running)
@@ -138,28 +138,33 @@ func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 		_, isFinal := errors.AsType[finalLack](err)
 		switch {
 		case err == nil:
-			images[use.Name] = image
+			found[use.Name] = image
 		case isFinal && lack.Doubtful && !o.Pull:
 			worst = lack
 		case isFinal:
-			return images, lack
+			return found, lack
 		case !isLack || o.Pull || use.Help == podman.NoHelp:
-			return images, err
+			return found, err
 		case use.Help == podman.OutsideHelp || !o.Images[use.Name].IsLocal(): // a standby is not ready without a known image
 			lack.Doubtful, worst = true, lack
 		}
 	}
-	return images, worst
+	return found, worst
 }
 
-// runningContainers returns the running containers of a loaded unit, but only if an image of the unit has no digest yet.
-func (r *Runner) runningContainers(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) ([]container, error) {
+// runningImages returns the images of the running containers of a loaded unit, but only if an image of the unit has no digest yet.
+func (r *Runner) runningImages(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) (running []runningImage, _ error) {
 	q := r.quadlet(name)
 	if !adopt || q == nil || !slices.ContainsFunc(uses, func(use podman.ImageUse) bool { return q.Images[use.Name] == "" && !isLocal(use) }) {
 		return nil, nil
 	}
 	all, err := listContainers(ctx)
-	return slices.DeleteFunc(all, func(c container) bool { return !q.owns(c.service()) || c.State != "running" }), err
+	for _, c := range all {
+		if q.owns(c.service()) && c.State == "running" {
+			running = append(running, runningImage{Name: c.Image, ID: c.ImageID})
+		}
+	}
+	return running, err
 }
 
 // UseImages implements [unit.Containers].

@@ -69,7 +69,7 @@ func (t *podmanTrouble) note(err error) {
 
 // PodmanErr returns an error while Podman cannot even list its containers. It does not wait. After a failed call
 // of Podman, and every five minutes, it starts this test in the background, so call it regularly.
-func (r *Runner) PodmanErr(ctx context.Context) error {
+func (r plumbing) PodmanErr(ctx context.Context) error {
 	t := &r.trouble
 	t.mu.Lock()
 	defer t.mu.Unlock()

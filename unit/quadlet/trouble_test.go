@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/strakeproject/strake/internal/friend"
 )
 
 func TestAnIdleMachineNoticesABrokenPodman(t *testing.T) {
@@ -19,10 +21,10 @@ func TestAnIdleMachineNoticesABrokenPodman(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(d)
-			_ = b.PodmanErr(t.Context()) // starts the test, if one is due
+			_ = friend.Of(b.Runner).PodmanErr(t.Context()) // starts the test, if one is due
 			synctest.Wait()
 			defer synctest.Wait()
-			return b.PodmanErr(t.Context())
+			return friend.Of(b.Runner).PodmanErr(t.Context())
 		}
 		if early, late := after(time.Minute, "exit 125"), after(6*time.Minute, "exit 125"); early != nil || late == nil {
 			t.Errorf("got %v and then %v, want an error only after the regular test", early, late)
@@ -31,7 +33,7 @@ func TestAnIdleMachineNoticesABrokenPodman(t *testing.T) {
 			t.Errorf("after the repair: %v", err)
 		}
 		time.Sleep(6 * time.Minute)
-		_ = b.PodmanErr(t.Context())
+		_ = friend.Of(b.Runner).PodmanErr(t.Context())
 		synctest.Wait()
 		if calls, _ := os.ReadFile(dir + "/calls"); len(calls) != 1 {
 			t.Errorf("got %d calls of an unchanged Podman, want 1", len(calls))

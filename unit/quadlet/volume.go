@@ -94,7 +94,7 @@ func (r *Runner) findVolumesDir(ctx context.Context) (string, error) {
 }
 
 // ShipFolder creates a folder beside the file of a unit, as Load would.
-func (r *Runner) ShipFolder(u unit.Unit, v unit.Volume) (err error) {
+func (r plumbing) ShipFolder(u unit.Unit, v unit.Volume) (err error) {
 	r.files.Lock()
 	defer r.files.Unlock()
 	b := unpack(u)
