@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // Application is the name under which a folder was applied, with its units in the cluster.
@@ -107,7 +107,7 @@ type newVolume struct {
 }
 
 func (c cluster) newVolumes(u Unit) (all []newVolume) {
-	isNamed := slices.ContainsFunc(u.Sources, func(s quadlet.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
+	isNamed := slices.ContainsFunc(u.Sources, func(s bundle.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
 	for _, mounted := range unit.ProfileOf(u.Name, u.File).Volumes {
 		isOld := slices.ContainsFunc(c.units[u.Name].Profile.Volumes, func(v unit.Volume) bool { return v.Name == mounted.Name })
 		for _, v := range c.volumes {

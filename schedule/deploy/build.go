@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // A plan builds each image once, and gives its ID to the units:
@@ -39,7 +39,7 @@ type Build struct {
 	Context string
 	Bytes   int64
 
-	recipe *quadlet.Recipe
+	recipe *bundle.Recipe
 	source string
 	bases  map[string]Build // by their names in the Dockerfile
 }
@@ -63,10 +63,10 @@ type builds struct {
 	status api.Status
 
 	machines []record.Machine
-	recipes  map[string][]*quadlet.Recipe // by unit of the folder
-	unbuilt  map[*quadlet.Recipe]bool     // see findPulled
-	built    map[buildKey]string          // the IDs from the builds of Apply
-	sources  map[string][]string          // of the images of the cluster, by ID
+	recipes  map[string][]*bundle.Recipe // by unit of the folder
+	unbuilt  map[*bundle.Recipe]bool     // see findPulled
+	built    map[buildKey]string         // the IDs from the builds of Apply
+	sources  map[string][]string         // of the images of the cluster, by ID
 	todo     []Build
 	waiting  map[string]waitingUnit
 }
@@ -92,7 +92,7 @@ func (w wantedImage) isPending() bool { return slices.Contains(slices.Collect(ma
 func newBuilds(chooser *imageChooser, status api.Status) *builds {
 	return &builds{
 		imageChooser: chooser, status: status,
-		recipes: map[string][]*quadlet.Recipe{}, built: map[buildKey]string{}, waiting: map[string]waitingUnit{},
+		recipes: map[string][]*bundle.Recipe{}, built: map[buildKey]string{}, waiting: map[string]waitingUnit{},
 	}
 }
 
@@ -108,7 +108,7 @@ func (b *builds) detach(ctx context.Context, units []Unit) (warnings []Warning, 
 	if b.unbuilt, err = b.findPulled(ctx, units, canBuild); err != nil {
 		return nil, err
 	}
-	isPulled := func(r *quadlet.Recipe) bool { return b.unbuilt[r] }
+	isPulled := func(r *bundle.Recipe) bool { return b.unbuilt[r] }
 	for i, u := range units {
 		if u.Builds == nil {
 			continue
@@ -178,13 +178,13 @@ func (b *builds) readCluster(ctx context.Context, units []Unit) (canBuild bool, 
 }
 
 func (u Unit) builds(image string) bool {
-	return u.Builds != nil && slices.ContainsFunc(u.Builds.Recipes, func(r *quadlet.Recipe) bool { return r.Image == image })
+	return u.Builds != nil && slices.ContainsFunc(u.Builds.Recipes, func(r *bundle.Recipe) bool { return r.Image == image })
 }
 
 // findPulled returns the recipes whose image is loaded, or comes from a registry. As Compose does, it tries a pull first. A unit
 // of the cluster keeps its choice.
-func (b *builds) findPulled(ctx context.Context, units []Unit, canBuild bool) (map[*quadlet.Recipe]bool, error) {
-	users := map[*quadlet.Recipe][]Unit{}
+func (b *builds) findPulled(ctx context.Context, units []Unit, canBuild bool) (map[*bundle.Recipe]bool, error) {
+	users := map[*bundle.Recipe][]Unit{}
 	for _, u := range units {
 		if u.Builds == nil {
 			continue
@@ -195,7 +195,7 @@ func (b *builds) findPulled(ctx context.Context, units []Unit, canBuild bool) (m
 			}
 		}
 	}
-	pulled := map[*quadlet.Recipe]bool{}
+	pulled := map[*bundle.Recipe]bool{}
 	for r, units := range users {
 		runs := func(image string) bool {
 			return slices.ContainsFunc(units, func(u Unit) bool { return b.runs(u.Name, image) })
@@ -329,7 +329,7 @@ func (b *builds) find(w wantedImage, arch string) string {
 }
 
 // describe returns the Build of a recipe, without an architecture.
-func (b *builds) describe(ctx context.Context, r *quadlet.Recipe) (Build, error) {
+func (b *builds) describe(ctx context.Context, r *bundle.Recipe) (Build, error) {
 	source, size, err := r.Scan(ctx)
 	if err != nil {
 		return Build{}, fmt.Errorf("%s: %w", r.File, err)

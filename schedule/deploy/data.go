@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // mount is a relative path that a unit mounts.
@@ -95,7 +95,7 @@ func (c cluster) mountsOf(lists ...[]Unit) (mounts []*mount) {
 			continue
 		}
 		volumes := unit.ProfileOf(u.Name, u.File).Volumes
-		stored, _ := quadlet.ReadEntry(fstest.MapFS{u.Name: {Data: []byte(c.units[u.Name].File.String())}}, u.Name) // empty after an error
+		stored, _ := bundle.ReadEntry(fstest.MapFS{u.Name: {Data: []byte(c.units[u.Name].File.String())}}, u.Name) // empty after an error
 		for source, inFolder := range u.Paths {
 			m := &mount{unit: u, source: source, path: inFolder}
 			for _, v := range volumes {

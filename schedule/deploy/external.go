@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // This file gives the name of a network one definition in the whole cluster.
@@ -259,7 +259,7 @@ func (n networks) join(guest definition) (err error) {
 // admits checks a guest that has the definition.
 func (d definition) admits(u unit.Unit, guest definition) error {
 	if d.isOverlay() {
-		_, err := quadlet.ReadEntry(fstest.MapFS{u.Name: {Data: []byte(u.File.String())}}, u.Name)
+		_, err := bundle.ReadEntry(fstest.MapFS{u.Name: {Data: []byte(u.File.String())}}, u.Name)
 		return err
 	}
 	var subnets []netip.Prefix
@@ -343,7 +343,7 @@ func (n networks) followers() (all []Unit, _ error) {
 		}
 		if len(all) == 0 || all[len(all)-1].Name != old.unit { // the definitions of a unit are adjacent
 			stored := n.cluster.stored(old.unit)
-			all = append(all, Unit{Entry: quadlet.Entry{Unit: unit.Unit{Name: old.unit, File: stored.File}}, DesiredState: stored.DesiredState})
+			all = append(all, Unit{Entry: bundle.Entry{Unit: unit.Unit{Name: old.unit, File: stored.File}}, DesiredState: stored.DesiredState})
 		}
 		u := &all[len(all)-1]
 		var err error

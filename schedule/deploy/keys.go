@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // keyList has the keys that systemd 257 and Podman 5 know. Each paragraph begins with its sections.
@@ -28,7 +28,7 @@ func keysOf(section string) (keys []string) {
 }
 
 // checkKeys finds misspelt sections and keys. systemd would skip them with a line in the journal of a machine.
-func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
+func checkKeys(s bundle.Source) (warnings []unit.Warning) {
 	sections := []string{"Unit", "Install", "X-Fleet", strings.ToUpper(s.Type()[1:2]) + s.Type()[2:]}
 	if unit.Name(s.Type()).IsQuadlet() {
 		sections = append(sections, "Service", "Quadlet")
@@ -85,7 +85,7 @@ func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
 func isNoUnit(word string) bool { return unit.Mangle(word) != word && !strings.Contains(word, "%") }
 
 // ignoredOptions finds [X-Fleet] in a file that is only a part of a unit.
-func ignoredOptions(s quadlet.Source, owner string) (warnings []unit.Warning) {
+func ignoredOptions(s bundle.Source, owner string) (warnings []unit.Warning) {
 	for i, o := range s.File.Options() {
 		if o.Section == "X-Fleet" && o.Name != "Secrets" {
 			warnings = append(warnings, unit.Warning{Line: s.File.Line(i), Text: fmt.Sprintf("%s= has no effect on %s: set it in that file", o.Name, owner)})
@@ -96,7 +96,7 @@ func ignoredOptions(s quadlet.Source, owner string) (warnings []unit.Warning) {
 
 // checkAtMostOnce refuses the option where it has no effect, because the unit could then run twice. isMain is
 // false for a file that is only a part of the unit.
-func checkAtMostOnce(s quadlet.Source, owner string, isMain bool) error {
+func checkAtMostOnce(s bundle.Source, owner string, isMain bool) error {
 	for i, o := range s.File.Options() {
 		if o.Name == "AtMostOnce" && (o.Section != "X-Fleet" || !isMain) {
 			return fmt.Errorf("%s: line %d: AtMostOnce= has no effect here: set it in [X-Fleet] of %s", s.Path, s.File.Line(i), owner)
@@ -110,7 +110,7 @@ var variableName = regexp.MustCompile(`^[A-Za-z_]\w*=`)
 
 // checkVariables refuses a word of Environment= that systemd would skip. systemd prints such a word in the journal,
 // where each reader sees the value. So the error has only its place.
-func checkVariables(s quadlet.Source) error {
+func checkVariables(s bundle.Source) error {
 	for i, o := range s.File.Options() {
 		if o.Name != "Environment" || !slices.Contains([]string{"Service", "Socket", "Mount", "Swap"}, o.Section) {
 			continue

@@ -15,9 +15,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // This file keeps the meaning of files that were written for a user's rootless Podman.
@@ -236,7 +236,7 @@ func isOwnerWarning(w unit.Warning) bool { return w.Key == "Owner" }
 
 // hasOption reports whether a callback accepts a line in the files of a unit.
 func (u Unit) hasOption(accepts func(unit.Option) bool) bool {
-	return slices.ContainsFunc(u.Sources, func(s quadlet.Source) bool { return slices.ContainsFunc(s.File.Options(), accepts) })
+	return slices.ContainsFunc(u.Sources, func(s bundle.Source) bool { return slices.ContainsFunc(s.File.Options(), accepts) })
 }
 
 func (u Unit) mentions(variable string) bool {

@@ -27,7 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // ErrNoUnits is the error of Read for a folder without units.
@@ -50,7 +50,7 @@ type Folder struct {
 
 // Unit is a unit of a Folder.
 type Unit struct {
-	quadlet.Entry
+	bundle.Entry
 	// DesiredState is Inactive for a template, and Loaded for a unit that must not run at once.
 	DesiredState record.State
 }
@@ -73,14 +73,14 @@ func (w Warning) String() string {
 	return w.Text
 }
 
-// Read reads a folder as systemd and Podman do, see [quadlet.ReadFolder]. The error names each invalid
+// Read reads a folder as systemd and Podman do, see [bundle.ReadFolder]. The error names each invalid
 // file with its line. With ErrNoUnits, the Folder has the warnings about skipped files.
 //
 // Read infers Folder.Name from a directory on disk or a Compose project. Other files, such as an embed.FS, get a name
 // from the program and their first unit. They continue the application with which they share a unit, if the same
 // program has made it. Prefer to state the name, with [ReadDir] or [Folder.SetName].
 func Read(dir fs.FS) (f Folder, err error) {
-	entries, skipped, err := quadlet.ReadFolder(dir)
+	entries, skipped, err := bundle.ReadFolder(dir)
 	errs := []error{err}
 	for _, e := range entries {
 		u, warnings, err := check(e)
@@ -107,10 +107,10 @@ func Read(dir fs.FS) (f Folder, err error) {
 	return f, err
 }
 
-// ReadUnit reads one unit, see [quadlet.ReadEntry]. It adds the safe defaults, and asks the cluster where the data of
+// ReadUnit reads one unit, see [bundle.ReadEntry]. It adds the safe defaults, and asks the cluster where the data of
 // its relative folders is and who owns it, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
 func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit, []Warning, error) {
-	e, err := quadlet.ReadEntry(dir, name)
+	e, err := bundle.ReadEntry(dir, name)
 	if err != nil {
 		return Unit{}, nil, err
 	}
@@ -118,7 +118,7 @@ func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit,
 }
 
 // completeEntry does the steps of ReadUnit that follow the reading of the files.
-func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entry) (Unit, []Warning, error) {
+func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e bundle.Entry) (Unit, []Warning, error) {
 	name := e.Name
 	u, warnings, err := check(e)
 	if err != nil {
@@ -153,7 +153,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 		if other == name || !unit.Name(other).IsQuadlet() {
 			continue
 		}
-		if e, err := quadlet.ReadEntry(dir, other); err == nil { // an invalid unit has no data
+		if e, err := bundle.ReadEntry(dir, other); err == nil { // an invalid unit has no data
 			units = append(units, Unit{Entry: e})
 		}
 	}
@@ -170,7 +170,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entr
 }
 
 // check finds the mistakes in the files of one unit.
-func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
+func check(e bundle.Entry) (u Unit, warnings []Warning, err error) {
 	e.File = withScale(e.File, 0) // the output of fleetctl cat has the number
 	u = Unit{e, record.Launched}
 	if unit.Name(e.Name).IsTemplate() {

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // Instances are desired state, so the cluster has no controller for their number. The stored template
@@ -91,7 +91,7 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 				p.Warnings = append(p.Warnings, Warning{File: name, Text: "keeps its file, which differs from " + template.Name + "; fleetctl apply gives all instances the same"})
 			}
 			next.DesiredState = record.Launched
-			p.units[name] = Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: next.File}}, record.Launched}
+			p.units[name] = Unit{bundle.Entry{Unit: unit.Unit{Name: name, File: next.File}}, record.Launched}
 			if change := compare(c.stored(name), next, status.Units[name], nil); change.Verb != "" {
 				p.Changes, changed = append(p.Changes, change), append(changed, next)
 			}

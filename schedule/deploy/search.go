@@ -12,10 +12,12 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -328,7 +330,7 @@ func isBinding(r record.Volume) bool {
 }
 
 func (q question) isInDocker(m record.Machine) bool {
-	return slices.Contains(strings.Split(m.Facts[quadlet.DockerVolumesFact], ","), q.volume.Name)
+	return slices.Contains(strings.Split(m.Facts[podmanhost.DockerVolumesFact], ","), q.volume.Name)
 }
 
 // doubt names a machine that may have files although it reports none, or returns "".
@@ -432,7 +434,7 @@ func (q question) shownName() string {
 
 // isRenamed reports whether the unit has had another name, from which the same folder has the name of its data.
 func (q question) isRenamed(r record.Volume, old record.VolumeUser) bool {
-	isNamed := slices.ContainsFunc(q.source.Sources, func(s quadlet.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
+	isNamed := slices.ContainsFunc(q.source.Sources, func(s bundle.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
 	isNew := q.cluster.units[q.user.Name].File == nil && unit.Name(q.user.Name).Instance() == ""
 	isSameFolder := q.volume.IsFolder() && old.Source == q.volume.Source && r.Name != q.volume.Name
 	if !isNew || isNamed || !isSameFolder {
@@ -534,7 +536,7 @@ func (u *uploader) findData(ctx context.Context, name string, f localFile) error
 	if err != nil {
 		return fmt.Errorf("read the status: %w", err)
 	}
-	source := Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}, record.Launched}
+	source := Unit{bundle.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}, record.Launched}
 	s := dataSearch{client: u.api, cluster: c, guardsData: status.GuardsData, startEmpty: u.startEmpty}
 	r, err := s.run(ctx, map[string]Unit{name: source}, []string{name})
 	u.Warnings = append(u.Warnings, r.warnings...)

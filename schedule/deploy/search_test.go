@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // presences are by "MACHINE NAME".
@@ -98,7 +98,7 @@ func TestANewVolumeGoesToTheMachineWithItsFiles(t *testing.T) {
 				simulate(t, func(w *world) {
 					w.configure = func(cfg *agent.Config) {
 						if cfg.Machine.ID == c.docker {
-							cfg.Machine.Facts[quadlet.DockerVolumesFact] = "other,shop_rows"
+							cfg.Machine.Facts[podmanhost.DockerVolumesFact] = "other,shop_rows"
 						}
 					}
 					w.guardData()

@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // Each file of testdata/cluster runs in a cluster of its own. Each command is followed by the status.
@@ -104,7 +104,7 @@ func (w *world) storeLegacy(dir fs.FS, placements []datadriven.CmdArg) {
 		defer w.powerOn(id)
 	}
 	for _, p := range placements {
-		f, err := quadlet.Bundle(dir, p.Key)
+		f, err := bundle.ReadFile(dir, p.Key)
 		w.ok(err)
 		w.ok(w.reg.CreateUnit(ctx, p.Key, f, record.Launched))
 		object, err := json.Marshal(map[string]any{"Name": p.Key, "UnitHash": f.Hash(), "Global": false})

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // UploadOptions control Upload. The zero value replaces no unit.
@@ -225,7 +225,7 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 		return f, u.dirErr
 	}
 	var local Unit
-	entry, err := quadlet.ReadEntry(u.Dir, ua.name)
+	entry, err := bundle.ReadEntry(u.Dir, ua.name)
 	if err == nil {
 		local, f.warnings, err = completeEntry(ctx, u.api, u.Dir, entry)
 	}
@@ -255,7 +255,7 @@ func (u *uploader) hasSyntaxError(name string) bool {
 type localFile struct {
 	*unit.File
 	original *unit.File // as its author wrote it
-	sources  []quadlet.Source
+	sources  []bundle.Source
 	warnings []Warning
 }
 
@@ -266,7 +266,7 @@ const quadletsSuffix = ".quadlets"
 // quadletDir returns the files of a directory or of a .quadlets file.
 func quadletDir(path string) (fs.FS, error) {
 	if filepath.Ext(path) == quadletsSuffix {
-		return quadlet.Split(os.DirFS(filepath.Dir(path)), filepath.Base(path))
+		return bundle.Split(os.DirFS(filepath.Dir(path)), filepath.Base(path))
 	}
 	return os.DirFS(path), nil
 }
@@ -283,7 +283,7 @@ func ExpandQuadlets(paths []string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		units, err := quadlet.Units(dir)
+		units, err := bundle.Units(dir)
 		if err != nil {
 			return nil, err
 		}

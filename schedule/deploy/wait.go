@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // WaitOptions control the wait for units. The zero value is valid.
@@ -114,7 +114,7 @@ type goal struct {
 	record.Unit
 	exact   bool // the unit must have this file
 	grace   time.Duration
-	sources []quadlet.Source
+	sources []bundle.Source
 }
 
 // lookFunc gets each status that a wait sees, with the units that have not passed their trial.
@@ -210,7 +210,7 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		if v.Cause == record.CauseCopy {
 			w.begin = now
 		}
-		v.Detail = quadlet.Entry{Sources: g.sources}.AddLine(v.Detail)
+		v.Detail = bundle.Entry{Sources: g.sources}.AddLine(v.Detail)
 		passed, failure := w.trials[key].Observe(now, v)
 		isBusy := v.Cause == record.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == record.CauseHung || v.Kind == record.Starting)
 		if failure != nil && g.DesiredState == record.Loaded && v.Cause == record.CauseExit {

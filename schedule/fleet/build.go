@@ -13,13 +13,13 @@ import (
 
 	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/builds"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // buildSweepInterval is the time between two calls of SweepBuilds.
@@ -92,7 +92,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
-	o := quadlet.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
+	o := podmanhost.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
 	id, err := friend.Of(f.podman).Images().Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)

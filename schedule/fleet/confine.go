@@ -9,7 +9,7 @@ import "github.com/strakeproject/strake/unit"
 type Confinement struct {
 	// Slice is that of [systemd.Runner.SetSlice], and also gets the commands of HealthCheck=. It needs the default Runner.
 	Slice string
-	// BuildBridge is the Bridge of [quadlet.BuildOptions].
+	// BuildBridge is the Bridge of the options of a build.
 	BuildBridge string
 	// Barrier is that of [agent.Config].
 	Barrier func(unit.Unit) string

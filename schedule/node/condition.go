@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -29,7 +30,7 @@ type ownDisk struct {
 func (c *Config) systemDisks() []ownDisk {
 	all := []ownDisk{{c.Dir, record.CannotWrite}}
 	if _, err := os.Stat(quadlet.DefaultGenerator); err == nil && c.ownsHost() && !c.Self.Witness {
-		all = append(all, ownDisk{quadlet.DefaultDataDir, record.CannotWrite}, ownDisk{quadlet.StorageDir(), record.CannotContain})
+		all = append(all, ownDisk{quadlet.DefaultDataDir, record.CannotWrite}, ownDisk{podmanhost.StorageDir(), record.CannotContain})
 	}
 	return all
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // IngressUnit is the global unit that runs HAProxy.
@@ -130,7 +130,7 @@ func (c *Client) checkBehind(ctx context.Context, behind []netip.Prefix) error {
 
 func (c *Client) planIngress(ctx context.Context, f *unit.File) (*deploy.Plan, error) {
 	c.cfg.Progress("Starting HAProxy on all machines")
-	entry := quadlet.Entry{Unit: unit.Unit{Name: IngressUnit, File: f}}
+	entry := bundle.Entry{Unit: unit.Unit{Name: IngressUnit, File: f}}
 	folder := deploy.Folder{Units: []deploy.Unit{{Entry: entry, DesiredState: record.Launched}}}
 	return deploy.NewPlan(ctx, c.fleet, folder, deploy.PlanOptions{})
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // BenchmarkVersions stores 40 small units, and 1,500 versions of one with a file of 0.9 MB. It reports the
@@ -40,7 +40,7 @@ func BenchmarkVersions(b *testing.B) {
 		data := make([]byte, size*3/4)
 		must(random.Read(data))
 		dir := fstest.MapFS{name: {Data: []byte("[Container]\nImage=x\nVolume=./site:/www:ro\n")}, "site/app.js": {Data: base64.StdEncoding.AppendEncode(nil, data)}}
-		check(n.Fleet().PutUnit(ctx, api.NewUnit(name, must(quadlet.Bundle(dir, name)), record.Inactive)))
+		check(n.Fleet().PutUnit(ctx, api.NewUnit(name, must(bundle.ReadFile(dir, name)), record.Inactive)))
 	}
 	measure := func(when string, idle time.Duration) {
 		time.Sleep(idle)

@@ -1,7 +1,7 @@
 // Package compose turns a folder with a Compose file into a folder with Quadlet files:
 //
 //	project, err := compose.Load(context.Background(), "testdata/shop", compose.Options{})
-//	units, skipped, err := quadlet.ReadFolder(project.FS())
+//	units, skipped, err := bundle.ReadFolder(project.FS())
 //
 // To run the units, read the folder with package schedule/deploy/appdir.
 // In the project shop, the service db becomes shop-db.container, the volume rows shop_rows.volume, and the

@@ -14,8 +14,8 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/compose"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 var update = flag.Bool("update", false, "rewrite the results in testdata")
@@ -34,7 +34,7 @@ func write(t testing.TB, files ...string) (dir string) {
 
 func hashes(t *testing.T, dir fs.FS) (all []string) {
 	t.Helper()
-	entries, skipped, err := quadlet.ReadFolder(dir)
+	entries, skipped, err := bundle.ReadFolder(dir)
 	if err != nil || skipped != nil {
 		t.Fatalf("got the error %v, and skipped %v", err, skipped)
 	}
@@ -134,7 +134,7 @@ func TestLaterMessagesNameTheService(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _, err = quadlet.ReadFolder(p.FS())
+	_, _, err = bundle.ReadFolder(p.FS())
 	for text, want := range map[string]string{
 		fmt.Sprint(err): "compose.yaml: line 6: service db: volumes: Volume=./data:/data: the files of shop-db.container are larger than 1048576 bytes: " +
 			"move the files away, and bring them in with fleetctl volume import --new before you apply the folder; see docs/compose.md",
@@ -163,7 +163,7 @@ func FuzzAValueStaysText(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			entries, _, err := quadlet.ReadFolder(p.FS())
+			entries, _, err := bundle.ReadFolder(p.FS())
 			if err != nil || len(entries) != 1 || entries[0].File.Value("Service", "ExecStartPre") != "" || entries[0].File.Value("Install", "WantedBy") == "" {
 				t.Errorf("%s gives the error %v for\n%s", text, err, p.Quadlets())
 			}
@@ -214,7 +214,7 @@ func TestAServiceIsTiedToTheOneWhoseNetworkItUses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	entries, _, err := quadlet.ReadFolder(p.FS())
+	entries, _, err := bundle.ReadFolder(p.FS())
 	if err != nil || len(entries) != 2 {
 		t.Fatalf("got %d units and the error %v", len(entries), err)
 	}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"log"
 
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/compose"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 func Example() {
@@ -14,7 +14,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	units, skipped, err := quadlet.ReadFolder(project.FS())
+	units, skipped, err := bundle.ReadFolder(project.FS())
 	if err != nil || skipped != nil {
 		log.Fatal(err, skipped)
 	}

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/compose"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 func wantLines(t *testing.T, got string, lines ...string) {
@@ -75,7 +75,7 @@ configs: {c: {content: "a\\\n[Unit] \"ü\" $$x 5%\n\n end "}}`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	entries, _, err := quadlet.ReadFolder(p.FS())
+	entries, _, err := bundle.ReadFolder(p.FS())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -62,6 +63,6 @@ func imageHasUser(ctx context.Context, b podman.Bundle, p podman.Part, pinned ma
 	if name == "" {
 		return false, nil
 	}
-	found, err := inspectImage(ctx, cmp.Or(pinned[name], name))
+	found, err := images.Inspect(ctx, cmp.Or(pinned[name], name))
 	return found.User != "", err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bridge"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -296,7 +297,7 @@ func (r *Runner) outdatedNetworks(b podman.Bundle) (names []string) {
 func (r *Runner) removeOutdatedNetworks(ctx context.Context, b podman.Bundle) error {
 	for _, name := range r.outdatedNetworks(b) {
 		err := r.podman.do(ctx, "users of the network "+name, func(ctx context.Context) error {
-			out, err := command.Output(ctx, podmanTimeout, "podman", "ps", "--quiet", "--filter=network="+name)
+			out, err := command.Output(ctx, podmanhost.Timeout, "podman", "ps", "--quiet", "--filter=network="+name)
 			if err == nil && len(out) > 0 {
 				return errNetworkInUse
 			}

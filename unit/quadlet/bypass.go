@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bridge"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -18,7 +19,7 @@ import (
 // allow is no bypass. It takes units of all types, but does not read the scripts that they run.
 func FindBypass(u unit.Unit, allow []netip.Prefix) string {
 	main, files := u.File.SplitFiles()
-	b := openBundle(u.Name, main, files)
+	b := bundlefile.Open(u.Name, main, files)
 	for _, p := range b.Parts {
 		if reason := cmp.Or(directNetwork(b, p), remoteMount(p, allow), foreignProcess(p)); reason != "" {
 			return reason

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 )
@@ -52,7 +53,7 @@ type inspection struct {
 // inspect returns nil after an error. The next list of containers shows the reason.
 func inspect(ctx context.Context, container string) *inspection {
 	var all []inspection
-	out, err := command.Output(ctx, podmanTimeout, "podman", "container", "inspect", "--", container)
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "container", "inspect", "--", container)
 	if err != nil || json.Unmarshal(out, &all) != nil || len(all) != 1 {
 		return nil
 	}
@@ -105,7 +106,7 @@ func (w *checkWatch) awaitFirstPass(ctx context.Context) error {
 		argv = argv[1:]
 	}
 	if !errors.Is(w.failure, context.DeadlineExceeded) { // a command that hangs stays in the container
-		_, w.failure = command.Output(ctx, max(check.Timeout, podmanTimeout), append([]string{"podman", "exec", "--", w.name}, argv...)...)
+		_, w.failure = command.Output(ctx, max(check.Timeout, podmanhost.Timeout), append([]string{"podman", "exec", "--", w.name}, argv...)...)
 	}
 	w.probed = time.Now()
 	limit := check.StartPeriod + w.settings.retryTime()

@@ -16,17 +16,19 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // DefaultGenerator is the documented path of Podman's systemd generator.
 const DefaultGenerator = "/usr/lib/systemd/system-generators/podman-system-generator"
 
-// Version returns the version of Podman's generator, such as "5.4.2". It returns an error if this
+// generatorVersion returns the version of Podman's generator, such as "5.4.2". It returns an error if this
 // machine cannot run Quadlet files.
-func Version(ctx context.Context, generator string) (string, error) {
-	out, err := command.Output(ctx, podmanTimeout, generator, "-version")
+func generatorVersion(ctx context.Context, generator string) (string, error) {
+	out, err := command.Output(ctx, podmanhost.Timeout, generator, "-version")
 	if err != nil {
 		return "", fmt.Errorf("version of podman: %w", err)
 	}
@@ -113,13 +115,13 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 				return source, source != m.Source || podman.IsRelative(source) && filepath.IsLocal(p.Expand(source))
 			}))
 		}
-		f, err := fromPodman(options)
+		f, err := bundlefile.FromPodman(options)
 		if err := errors.Join(err, secrets.err); err != nil {
 			return nil, nil, err
 		}
 		// Podman requires a section such as [Container] even if it is empty. Add the header, because
 		// unit.File drops empty sections.
-		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), mode: defaultMode(false)}
+		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), Mode: bundlefile.DefaultMode(false)}
 	}
 	q.Secrets = secrets.copies
 	q.SecretNames = slices.Sorted(maps.Keys(secrets.values))
@@ -176,7 +178,7 @@ func (r *Runner) install(name string, q *quadlet, b unpacked) error {
 		}
 	}
 	for file, text := range q.pinned {
-		if err := replaceFile(filepath.Join(dir, file), []byte(text), mode{bits: 0o600}); err != nil {
+		if err := replaceFile(filepath.Join(dir, file), []byte(text), bundlefile.Mode{Bits: 0o600}); err != nil {
 			return err
 		}
 	}
@@ -209,7 +211,7 @@ var (
 
 // generate runs Podman's generator. An error has the form "web.container: REASON".
 func (r *Runner) generate(ctx context.Context, dir, out string) error {
-	ctx, cancel := context.WithTimeout(ctx, podmanTimeout)
+	ctx, cancel := context.WithTimeout(ctx, podmanhost.Timeout)
 	defer cancel()
 	var stderr bytes.Buffer
 	cmd := command.New(ctx, r.cfg.Generator, "-no-kmsg-log", out)
@@ -258,7 +260,7 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 			return nil, fmt.Errorf("podman's generator has made the unknown service %s", name)
 		}
 		p := b.Parts[i]
-		if f, err = fromPodman(append(toPodman(f), p.Overrides...)); err != nil {
+		if f, err = bundlefile.FromPodman(append(bundlefile.ToPodman(f), p.Overrides...)); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		services = append(services, unit.Unit{Name: name, File: finish(f, p)})

@@ -13,12 +13,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
-
-// podmanTimeout limits each call of podman, which can wait for ever for a lock.
-const podmanTimeout = 30 * time.Second
 
 // container has the fields of "podman ps" that the Runner needs.
 type container struct {
@@ -36,7 +34,7 @@ type container struct {
 func (c container) service() string { return c.Labels["PODMAN_SYSTEMD_UNIT"] }
 
 func listContainers(ctx context.Context) (all []container, err error) {
-	out, err := command.Output(ctx, podmanTimeout, "podman", "ps", "--all", "--format=json")
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "ps", "--all", "--format=json")
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}

@@ -19,7 +19,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -41,15 +43,15 @@ const (
 // unpacked is a unit with its files.
 type unpacked struct {
 	podman.Bundle
-	modes   modes
+	modes   bundlefile.Modes
 	account podman.Account    // of Owner=; set only for a Load
-	user    owner             // of a Compose service whose file has no number for it; set only for a Load
+	user    bundlefile.Owner  // of a Compose service whose file has no number for it; set only for a Load
 	folders map[string]string // unit.Volume.Name by source, for the relative paths that hold data
 }
 
 func unpack(u unit.Unit) unpacked {
 	main, files := u.File.SplitFiles()
-	b := unpacked{Bundle: openBundle(u.Name, main, files), modes: readModes(main), folders: map[string]string{}}
+	b := unpacked{Bundle: bundlefile.Open(u.Name, main, files), modes: bundlefile.ReadModes(main), folders: map[string]string{}}
 	for _, v := range unit.ProfileOf(u.Name, u.File).Volumes {
 		if v.IsFolder() {
 			b.folders[v.Source] = v.Name
@@ -61,21 +63,21 @@ func unpack(u unit.Unit) unpacked {
 // shipped is a file or directory of a bundle.
 type shipped struct {
 	text string
-	mode
+	bundlefile.Mode
 	unit       string
 	isOptional bool // the user's folder may lack it, see KeepsFiles
 }
 
 // content returns the files and directories at a relative path. Their names begin with target instead.
 func (b unpacked) content(source, target string) (map[string]shipped, error) {
-	users := map[string]owner{} // by mount
+	users := map[string]bundlefile.Owner{} // by mount
 	for _, p := range b.Parts {
 		user, group, _ := strings.Cut(p.Get("User"), ":")
 		uid, _ := strconv.Atoi(user) // only the image knows the number of a name
 		gid, _ := strconv.Atoi(cmp.Or(group, p.Get("Group")))
 		for _, m := range b.Mounts(p) {
 			if podman.IsRelative(m.Source) && uid != 0 {
-				users[path.Clean(p.Expand(m.Source))] = owner{uid, gid}
+				users[path.Clean(p.Expand(m.Source))] = bundlefile.Owner{uid, gid}
 			}
 		}
 	}
@@ -83,14 +85,14 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 	isCompose := slices.Contains(b.Parts[0].Values("Container", "Label"), podman.KeepsVolumesLabel+"=true")
 	add := func(name string, isDir bool) {
 		if rest, ok := strings.CutPrefix(podman.Relative(name)+"/", source+"/"); ok {
-			m := cmp.Or(b.modes[name], defaultMode(isDir))
+			m := cmp.Or(b.modes[name], bundlefile.DefaultMode(isDir))
 			if a := b.account; a.Name != "" { // as in the owner's own folder
-				m.owner = cmp.Or(m.owner, owner{a.UIDs[0].First, a.GIDs[0].First})
+				m.Owner = cmp.Or(m.Owner, bundlefile.Owner{a.UIDs[0].First, a.GIDs[0].First})
 			}
 			for dir := name; dir != "."; dir = path.Dir(dir) {
-				m.owner = cmp.Or(m.owner, users[dir])
+				m.Owner = cmp.Or(m.Owner, users[dir])
 			}
-			m.owner = cmp.Or(m.owner, users["."], b.user)
+			m.Owner = cmp.Or(m.Owner, users["."], b.user)
 			all[path.Join(target, rest)] = shipped{b.Files[name], m, b.Parts[0].Name, isCompose}
 		}
 	}
@@ -115,14 +117,14 @@ func KeepsFiles(u unit.Unit, source string) bool {
 }
 
 func isLeftOut(folder string, content map[string]shipped) bool {
-	return len(content) == 1 && content[folder].isOptional && content[folder].bits.IsDir()
+	return len(content) == 1 && content[folder].isOptional && content[folder].Bits.IsDir()
 }
 
 // version identifies a shipped file: the hash of its text, its mode, and the unit that has brought it.
 type version struct{ Hash, Mode, Unit string }
 
 func (s shipped) version() version {
-	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.bits, s.uid, s.gid), s.unit}
+	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.Bits, s.Uid, s.Gid), s.unit}
 }
 
 // dataDir is the open Config.DataDir.
@@ -173,7 +175,7 @@ func (r *Runner) openData(change func(dataDir) error) error {
 	errs := []error{change(d)}
 	if !maps.Equal(before, d.versions) {
 		text, _ = json.Marshal(d.versions) // cannot fail
-		errs = append(errs, d.write(shippedFile, shipped{text: string(text), mode: mode{bits: 0o600}}))
+		errs = append(errs, d.write(shippedFile, shipped{text: string(text), Mode: bundlefile.Mode{Bits: 0o600}}))
 	}
 	return errors.Join(errs...)
 }
@@ -262,20 +264,20 @@ func (d dataDir) replace(name string, s shipped) error {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return err
 	case err != nil:
-	case info.IsDir() && s.bits.IsDir() && old.Mode == "": // the container or the operator has made it
+	case info.IsDir() && s.Bits.IsDir() && old.Mode == "": // the container or the operator has made it
 		return nil
-	case info.Mode().Type() == s.bits.Type() && (s.bits.IsDir() || old.Hash == next.Hash || actual == next.Hash):
-		return s.apply(d.Root, name)
-	case actual == "" || actual != old.Hash || s.bits.IsDir():
+	case info.Mode().Type() == s.Bits.Type() && (s.Bits.IsDir() || old.Hash == next.Hash || actual == next.Hash):
+		return s.Apply(d.Root, name)
+	case actual == "" || actual != old.Hash || s.Bits.IsDir():
 		if err := d.keep(name, cmp.Or(old.Hash, unshipped)); err != nil {
 			return err
 		}
 	}
-	if kept := path.Join(keptDir, name+"."+next.Hash); !s.bits.IsDir() && d.exists(kept) {
+	if kept := path.Join(keptDir, name+"."+next.Hash); !s.Bits.IsDir() && d.exists(kept) {
 		return d.Rename(kept, name)
 	}
 	if info != nil {
-		s.owner = cmp.Or(s.owner, ownerOf(info)) // many images change the owner of their data
+		s.Owner = cmp.Or(s.Owner, bundlefile.OwnerOf(info)) // many images change the owner of their data
 	}
 	return d.write(name, s)
 }
@@ -324,8 +326,8 @@ func (d dataDir) Rename(from, to string) error {
 		defer dir.Close()
 		argv = append(argv, fmt.Sprintf("/proc/%d/fd/%d/%s", os.Getpid(), dir.Fd(), path.Base(name)))
 	}
-	if _, err = command.Output(context.Background(), podmanTimeout, argv...); err == nil {
-		_, err = command.Output(context.Background(), podmanTimeout, "sync", "-f", argv[len(argv)-1])
+	if _, err = command.Output(context.Background(), podmanhost.Timeout, argv...); err == nil {
+		_, err = command.Output(context.Background(), podmanhost.Timeout, "sync", "-f", argv[len(argv)-1])
 		_ = d.Remove(from) // it is gone, or is the mount
 	}
 	return err
@@ -338,7 +340,7 @@ func (d dataDir) exists(name string) bool {
 
 // hash returns version.Hash for a file, or "" if it cannot be a shipped file.
 func (d dataDir) hash(name string) string {
-	if info, err := d.Lstat(name); err != nil || !info.Mode().IsRegular() || info.Size() > maxBundle {
+	if info, err := d.Lstat(name); err != nil || !info.Mode().IsRegular() || info.Size() > bundlefile.MaxSize {
 		return ""
 	}
 	text, err := d.ReadFile(name)
@@ -350,12 +352,12 @@ func (d dataDir) hash(name string) string {
 
 // write creates a directory, or replaces a file in one step. Both survive a loss of power.
 func (d dataDir) write(name string, s shipped) error {
-	o := s.options()
+	o := s.Options()
 	o.Sync = true
 	if err := d.RemoveAll(o.Temp); err != nil {
 		return err
 	}
-	if !s.bits.IsDir() {
+	if !s.Bits.IsDir() {
 		if err := atomicfile.WriteIn(d.Root, name, strings.NewReader(s.text), o); !crossesMount(err) {
 			return err
 		}
@@ -367,10 +369,10 @@ func (d dataDir) write(name string, s shipped) error {
 }
 
 func (s shipped) create(root *os.Root, name string) error {
-	if s.bits.IsDir() {
-		return errors.Join(root.MkdirAll(name, 0o700), s.apply(root, name))
+	if s.Bits.IsDir() {
+		return errors.Join(root.MkdirAll(name, 0o700), s.Apply(root, name))
 	}
-	return errors.Join(root.WriteFile(name, []byte(s.text), 0o600), s.apply(root, name))
+	return errors.Join(root.WriteFile(name, []byte(s.text), 0o600), s.Apply(root, name))
 }
 
 // writeFiles replaces a directory. It appears only when it is complete.

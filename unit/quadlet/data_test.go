@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -95,9 +96,9 @@ func TestModesAndEmptyFoldersTravel(t *testing.T) {
 		"notes.container": {Data: []byte(notes)},
 		"data/empty":      {Mode: fs.ModeDir | 0o777}, "data/run.sh": {Mode: 0o775}, "data/key": {Mode: 0o600}, "data/plain": {Mode: 0o664},
 	}
-	f, err := quadlet.Bundle(dir, "notes.container")
+	f, err := bundle.ReadFile(dir, "notes.container")
 	b.must(err)
-	again, err := quadlet.Bundle(fstest.MapFS{"notes.container": {Data: []byte(f.String())}}, "notes.container")
+	again, err := bundle.ReadFile(fstest.MapFS{"notes.container": {Data: []byte(f.String())}}, "notes.container")
 	if b.must(err); again.Hash() != f.Hash() {
 		t.Errorf("the printed unit becomes\n%s\nwant\n%s", again, f)
 	}
@@ -156,7 +157,7 @@ func TestOnlyTheFilesOfTheRunnerGetASharedLabel(t *testing.T) {
 	for _, m := range mounts {
 		text += m[0] + "\n"
 	}
-	f, err := quadlet.Bundle(files(text+"-- html/index.html --\nhello\n-- data/a --\n"), "a.container")
+	f, err := bundle.ReadFile(files(text+"-- html/index.html --\nhello\n-- data/a --\n"), "a.container")
 	b, u := newBench(t), unit.Unit{Name: "a.container", File: f}
 	b.must(err)
 	input, secrets := b.withOverlay(func(string) error { return nil }), map[string][]byte{"pw": []byte("secret")}

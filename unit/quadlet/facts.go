@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/apparmor"
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 // podmanVersion is the last known version of the generator.
@@ -20,10 +21,7 @@ type podmanVersion struct {
 	modified time.Time // of the generator
 }
 
-// DockerVolumesFact has the names of Docker's volumes on a machine, with commas between them.
-const DockerVolumesFact = "docker-volumes"
-
-// Facts implements [unit.FactFinder] with the facts "podman", "apparmor", [DockerVolumesFact] and [OwnerIDsFact].
+// Facts implements [unit.FactFinder] with the facts "podman", "apparmor", "docker-volumes" and "owner-ids".
 // A known version stays while a package manager replaces the generator, because its loss would evict all containers.
 func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error) {
 	v := &r.version
@@ -31,20 +29,20 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 	defer v.mu.Unlock()
 	if info, missing := os.Stat(r.cfg.Generator); missing == nil && !info.ModTime().Equal(v.modified) {
 		var text string
-		if text, err = Version(ctx, r.cfg.Generator); err == nil {
+		if text, err = generatorVersion(ctx, r.cfg.Generator); err == nil {
 			v.text, v.modified = text, info.ModTime()
 		}
 	}
 	facts = map[string]string{}
 	if names := dockerVolumes(); names != "" { // a service with "docker run" needs no Podman
-		facts[DockerVolumesFact] = names
+		facts[podmanhost.DockerVolumesFact] = names
 	}
 	if v.text == "" {
 		return facts, err
 	}
 	facts["podman"] = v.text
 	if ids := ownerIDs(); ids != "" {
-		facts[OwnerIDsFact] = ids
+		facts[ownerIDsFact] = ids
 	}
 	if apparmor.BlocksSignals(os.DirFS("/")) {
 		facts[apparmor.Fact] = apparmor.Blocks

@@ -13,7 +13,10 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // This file hides the values of a unit from the users of its machine. They can read each service with "systemctl
@@ -44,7 +47,7 @@ type fileKeeper interface {
 }
 
 func (r *Runner) hiddenDirOf(service string) string {
-	return filepath.Join(r.cfg.Dir, hiddenDir, shortName(service))
+	return filepath.Join(r.cfg.Dir, hiddenDir, podmanhost.ShortName(service))
 }
 
 // hide returns a generated service without its values, and writes their files.
@@ -52,7 +55,7 @@ func (r *Runner) hide(s unit.Unit) (unit.Unit, error) {
 	if r.hiddenVersion(s) != "" {
 		return s, nil
 	}
-	dir := filepath.Join(r.hiddenDirOf(s.Name), shortName(r.salt+s.File.String()))
+	dir := filepath.Join(r.hiddenDirOf(s.Name), podmanhost.ShortName(r.salt+s.File.String()))
 	f, files, err := hideValues(s.File, dir)
 	if err != nil || files == nil {
 		return s, err
@@ -115,7 +118,7 @@ func (r *Runner) removeHidden() {
 	r.mu.Lock()
 	for _, q := range r.units {
 		for _, service := range q.services() {
-			needed = append(needed, shortName(service))
+			needed = append(needed, podmanhost.ShortName(service))
 		}
 	}
 	r.mu.Unlock()
@@ -136,7 +139,7 @@ func removeOthers(dir string, needed ...string) {
 // closeFiles takes from the other users what other programs create with an open mode. Podman's database has the
 // variables of all containers, and a folder with data can have an env file. Each may not exist yet.
 func (r *Runner) closeFiles() {
-	_ = os.Chmod(StorageDir()+"/db.sql", 0o600)
+	_ = os.Chmod(podmanhost.StorageDir()+"/db.sql", 0o600)
 	if r.cfg.DataDir == DefaultDataDir { // the start of a service creates it for givenDir
 		_ = os.Chmod(DefaultDataDir, 0o700)
 	}
@@ -186,7 +189,7 @@ func hideValues(f *unit.File, dir string) (*unit.File, map[string]shipped, error
 	for _, name := range slices.Sorted(maps.Keys(h.variables)) {
 		fmt.Fprintf(&text, "%s=\"%s\"\n", name, escapeInQuotes(h.variables[name]))
 	}
-	h.files[argumentsFile] = shipped{text: text.String(), mode: mode{bits: 0o600}}
+	h.files[argumentsFile] = shipped{text: text.String(), Mode: bundlefile.Mode{Bits: 0o600}}
 	hidden, err := unit.NewFile(options)
 	return hidden, h.files, err
 }
@@ -324,7 +327,7 @@ func (h *hider) moveAssignments(words []word) (_ []word, launcher string) {
 		case isOverridden:
 		case h.readsFiles && len(a.pieces) == 1 && fitsLine(a.pieces[0].text):
 			lines[a.flag] += a.pieces[0].text + "\n"
-		case a.flag == "--env" && (mayExport(a.name) || a.isOwnValue()):
+		case a.flag == "--env" && (podman.MayExport(a.name) || a.isOwnValue()):
 			exports = append(exports, h.export(a))
 			added = append(added, plainWord("--env="+a.name))
 		default:
@@ -337,7 +340,7 @@ func (h *hider) moveAssignments(words []word) (_ []word, launcher string) {
 	for _, flag := range slices.Sorted(maps.Keys(lines)) {
 		h.count++
 		name := fmt.Sprint(h.count)
-		h.files[name] = shipped{text: lines[flag], mode: mode{bits: 0o600}}
+		h.files[name] = shipped{text: lines[flag], Mode: bundlefile.Mode{Bits: 0o600}}
 		added = append(added, plainWord(flag+"-file="+filepath.Join(h.dir, name)))
 	}
 	var rest []word
@@ -403,25 +406,12 @@ var oneLine = regexp.MustCompile(`^[^\s#=][^\s=]*=[^\r\n]*$`)
 // fitsLine reports whether Podman reads NAME=VALUE unchanged from a line of a file.
 func fitsLine(text string) bool { return len(text) < 32<<10 && oneLine.MatchString(text) }
 
-var (
-	exportable = regexp.MustCompile(`^\w[\w.-]*$`)
-	// readByPodman matches the variables that would change Podman itself.
-	readByPodman = regexp.MustCompile(`^(PATH|HOME|TERM|TMPDIR|(LD|XDG|DBUS|PODMAN|BUILDAH|CONTAINERS|STRAKE)_.*|CONTAINER_(HOST|CONNECTION|SSHKEY)|` +
-		`STORAGE_(DRIVER|OPTS)|REGISTRY_AUTH_FILE|DOCKER_CONFIG|SSL_CERT_(FILE|DIR)|LISTEN_(PID|FDS|FDNAMES)|NOTIFY_SOCKET|INVOCATION_ID|` +
-		`GO(DEBUG|GC|MAXPROCS|MEMLIMIT)|(?i:(https?|all|no)_proxy))$`)
-)
-
-// mayExport reports whether Podman can take a variable from its own environment.
-func mayExport(name string) bool {
-	return exportable.MatchString(name) && !readByPodman.MatchString(name)
-}
-
 // hideInCommand returns the flags for the variables of "podman exec", and the words that must come before Podman.
 // These are a script that deletes itself.
 func (r *Runner) hideInCommand(variables []string) (launcher, flags []string, err error) {
 	exports := ""
 	for _, text := range variables {
-		if name, value, hasValue := strings.Cut(text, "="); hasValue && identifier.MatchString(name) && mayExport(name) {
+		if name, value, hasValue := strings.Cut(text, "="); hasValue && identifier.MatchString(name) && podman.MayExport(name) {
 			exports += fmt.Sprintf("%s=\"%s\" ", name, escapeInQuotes(value))
 			text = name
 		}

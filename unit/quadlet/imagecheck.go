@@ -3,30 +3,16 @@ package quadlet
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
-
-// This file is about the HEALTHCHECK of an image. Podman drops it if the image has OCI's format, and never merges it
-// with the settings of a container, as Docker does. So the container gets these settings in so many words: a Compose
-// service from its plan (see composefile.Completion), and a Quadlet file with ImageCheck=yes when it is loaded.
-
-// imageCheck is a HEALTHCHECK in the configuration of an image. Each field may be zero.
-type imageCheck struct {
-	Test                           []string
-	Interval, Timeout, StartPeriod time.Duration
-	Retries                        int
-}
 
 // ImageCheck returns the settings that a container must take from the check of its image, such as "HealthRetries=5".
 // The defaulted keys count as missing in the unit. A name stands for its image in o.Images, if there is one. If the
@@ -36,7 +22,7 @@ func (r plumbing) ImageCheck(ctx context.Context, u unit.Unit, o unit.SupplyOpti
 	if len(uses) == 0 {
 		return nil, nil
 	}
-	found, err := r.store.findVersion(ctx, uses[0].Name, o.Images[uses[0].Name])
+	found, err := r.store.FindVersion(ctx, uses[0].Name, o.Images[uses[0].Name])
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +36,7 @@ func (r *Runner) withImageCheck(ctx context.Context, b podman.Bundle, p podman.P
 	if podman.Section(p.Name) != "Container" || name == "" || p.Get("HealthCmd") != "" {
 		return p.Options, nil
 	}
-	found, err := r.store.find(ctx, cmp.Or(pinned[name], name))
+	found, err := r.store.Find(ctx, cmp.Or(pinned[name], name))
 	if err != nil || found.ID == "" {
 		return p.Options, err
 	}
@@ -60,8 +46,8 @@ func (r *Runner) withImageCheck(ctx context.Context, b podman.Bundle, p podman.P
 }
 
 // checkSettings merges as Docker does: the image gives each field that the container lacks.
-func checkSettings(p podman.Part, image storedImage, defaulted []string) (settings []string, _ error) {
-	check, err := image.readCheck()
+func checkSettings(p podman.Part, image images.Stored, defaulted []string) (settings []string, _ error) {
+	check, err := image.ReadCheck()
 	if err != nil {
 		return nil, err
 	}
@@ -93,31 +79,4 @@ func checkSettings(p podman.Part, image storedImage, defaulted []string) (settin
 	add("HealthRetries", check.Retries, check.Retries > 0)
 	add("HealthStartPeriod", check.StartPeriod, check.StartPeriod > 0)
 	return settings, nil
-}
-
-// maxCheckCommand is the size in bytes up to which the command of a check fits into a unit.
-const maxCheckCommand = 64 << 10
-
-// readCheck reads the configuration as the registry has sent it. No command of Podman prints it, but its storage has
-// it in a file whose name encodes the digest. With another layout, the check is the one that Podman reports.
-func (i storedImage) readCheck() (imageCheck, error) {
-	var raw struct {
-		Config struct{ Healthcheck imageCheck }
-	}
-	name := "=" + base64.StdEncoding.EncodeToString([]byte("sha256:"+i.ID))
-	files, _ := filepath.Glob(filepath.Join(StorageDir(), "*-images", i.ID, name)) // an invalid pattern finds none
-	if len(files) == 0 {
-		return *cmp.Or(i.HealthCheck, &imageCheck{}), nil
-	}
-	text, err := os.ReadFile(files[0])
-	if err == nil {
-		err = json.Unmarshal(text, &raw)
-	}
-	if err == nil && len(strings.Join(raw.Config.Healthcheck.Test, " ")) > maxCheckCommand {
-		err = fmt.Errorf("its command has more than %d bytes", maxCheckCommand)
-	}
-	if err != nil {
-		return imageCheck{}, fmt.Errorf("read the health check of the image %.12s: %w", i.ID, err)
-	}
-	return raw.Config.Healthcheck, nil
 }

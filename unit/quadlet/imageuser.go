@@ -12,6 +12,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -19,40 +22,40 @@ import (
 // often has the number of the image's user, which can then write its mounts. So here that user gets the files.
 
 // userOfService returns the user of a Compose service that mounts files of its folder, or the zero value for root.
-func userOfService(ctx context.Context, b unpacked, pinned map[string]string) (owner, error) {
+func userOfService(ctx context.Context, b unpacked, pinned map[string]string) (bundlefile.Owner, error) {
 	p := b.Parts[0]
 	isShipped := func(m podman.Mount) bool { return podman.IsRelative(m.Source) }
 	name := imageNameOf(b.Bundle, p)
 	if !p.IsComposeService() || name == "" || !slices.ContainsFunc(b.Mounts(p), isShipped) {
-		return owner{}, nil
+		return bundlefile.Owner{}, nil
 	}
-	image, err := inspectImage(ctx, cmp.Or(pinned[name], name))
+	image, err := images.Inspect(ctx, cmp.Or(pinned[name], name))
 	if err != nil || image.ID == "" {
-		return owner{}, err
+		return bundlefile.Owner{}, err
 	}
 	user, group, _ := strings.Cut(cmp.Or(p.Get("User"), image.User), ":")
 	gid, _ := strconv.Atoi(group) // the files need no named group
 	if uid, err := strconv.Atoi(user); err == nil {
-		return owner{uid, gid}, nil
+		return bundlefile.Owner{uid, gid}, nil
 	}
 	if user == "" || user == "root" || os.Geteuid() != 0 {
-		return owner{}, nil
+		return bundlefile.Owner{}, nil
 	}
 	passwd, err := readPasswd(ctx, image.ID)
 	if err != nil {
-		return owner{}, fmt.Errorf("find the user %s in the image %s: %w", user, name, err)
+		return bundlefile.Owner{}, fmt.Errorf("find the user %s in the image %s: %w", user, name, err)
 	}
 	return findInPasswd(passwd, user), nil
 }
 
 // readPasswd returns no text for an image without /etc/passwd.
 func readPasswd(ctx context.Context, id string) (text []byte, err error) {
-	dir, err := command.Output(ctx, podmanTimeout, "podman", "image", "mount", "--", id)
+	dir, err := command.Output(ctx, podmanhost.Timeout, "podman", "image", "mount", "--", id)
 	if err != nil {
 		return nil, err
 	}
 	defer func() {
-		_, unmounted := command.Output(context.WithoutCancel(ctx), podmanTimeout, "podman", "image", "unmount", "--", id)
+		_, unmounted := command.Output(context.WithoutCancel(ctx), podmanhost.Timeout, "podman", "image", "unmount", "--", id)
 		err = errors.Join(err, unmounted)
 	}()
 	root, err := os.OpenRoot(strings.TrimSpace(string(dir)))
@@ -67,16 +70,16 @@ func readPasswd(ctx context.Context, id string) (text []byte, err error) {
 }
 
 // findInPasswd returns the zero value for an unknown user.
-func findInPasswd(passwd []byte, user string) owner {
+func findInPasswd(passwd []byte, user string) bundlefile.Owner {
 	for line := range strings.Lines(string(passwd)) {
-		var o owner
+		var o bundlefile.Owner
 		fields := strings.SplitN(line, ":", 3)
 		if len(fields) < 3 || fields[0] != user {
 			continue
 		}
-		if _, err := fmt.Sscanf(fields[2], "%d:%d", &o.uid, &o.gid); err == nil {
+		if _, err := fmt.Sscanf(fields[2], "%d:%d", &o.Uid, &o.Gid); err == nil {
 			return o
 		}
 	}
-	return owner{}
+	return bundlefile.Owner{}
 }

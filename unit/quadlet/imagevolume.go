@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -53,7 +53,7 @@ func (r plumbing) ImageVolumes(ctx context.Context, u unit.Unit, o unit.SupplyOp
 		}
 		image = fetched[name]
 	}
-	found, err := r.store.findVersion(ctx, name, image)
+	found, err := r.store.FindVersion(ctx, name, image)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -74,21 +74,7 @@ func listedTargets(u unit.Unit) []string { return uncompleted(u).MountTargets() 
 func uncompleted(u unit.Unit) podman.Part {
 	main, files := u.File.SplitFiles()
 	listed, _ := unit.NewFile(slices.DeleteFunc(main.Options(), func(o unit.Option) bool { return o.Section == composefile.CompletionSection })) // from a valid file
-	return openBundle(u.Name, listed, files).Parts[0]
-}
-
-// findVersion inspects the image for a name. It pulls nothing.
-func (s *imageStore) findVersion(ctx context.Context, name string, image unit.Image) (storedImage, error) {
-	candidates := []string{image.IDs[runtime.GOARCH], image.ID}
-	if image.IsLocal() {
-		candidates = []string{name}
-	}
-	for _, candidate := range slices.DeleteFunc(candidates, func(c string) bool { return c == "" }) {
-		if found, err := s.find(ctx, candidate); err != nil || found.ID != "" {
-			return found, err
-		}
-	}
-	return storedImage{}, &unit.LackError{Reason: "the image " + name + " does not exist"}
+	return bundlefile.Open(u.Name, listed, files).Parts[0]
 }
 
 // MountTargets returns the paths at which the container of a unit mounts something, and the names of the containers
@@ -162,7 +148,7 @@ func (r *Runner) noteAdopted(ctx context.Context, name string, adopted map[strin
 		if err := d.MkdirAll(adoptedDir, 0o700); err != nil {
 			return err
 		}
-		return d.write(path.Join(adoptedDir, name), shipped{text: string(text), mode: mode{bits: 0o600}})
+		return d.write(path.Join(adoptedDir, name), shipped{text: string(text), Mode: bundlefile.Mode{Bits: 0o600}})
 	})
 	q := r.quadlet(name)
 	if err != nil || q == nil {

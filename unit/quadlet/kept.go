@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -75,7 +76,7 @@ const (
 func (r *Runner) notesOf(name string) string { return filepath.Join(r.cfg.Dir, "."+name) }
 
 // labelOf returns the value of unitLabel. It tells the containers of two Runners apart.
-func (r *Runner) labelOf(name string) string { return shortName(r.cfg.Dir) + "/" + name }
+func (r *Runner) labelOf(name string) string { return podmanhost.ShortName(r.cfg.Dir) + "/" + name }
 
 // unitOf returns the unit for which this Runner keeps a container, or "".
 func (r *Runner) unitOf(c container) string {
@@ -156,7 +157,7 @@ func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet,
 		}, " ")
 	}
 	start := []string{
-		shell(startScript, name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, StorageDir(), notes),
+		shell(startScript, name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, podmanhost.StorageDir(), notes),
 		escapeForSystemd(podman.Quote(forVolumes...)),
 		"--label=" + unitLabel + "=" + escapeForSystemd(r.labelOf(p.Name)),
 		"--label=" + definitionLabel + "=" + q.Definition,
@@ -310,7 +311,7 @@ func removeContainers(ctx context.Context, all ...container) error {
 		argv = append(argv, c.ID)
 		names = append(names, c.Names[0])
 	}
-	if _, err := command.Output(ctx, podmanTimeout, argv...); err != nil {
+	if _, err := command.Output(ctx, podmanhost.Timeout, argv...); err != nil {
 		return fmt.Errorf("remove the container %s: %w", strings.Join(names, ", "), err)
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -173,7 +174,7 @@ func mainCommand(ctx context.Context, c container, args []string) ([]string, err
 }
 
 func inspectInto[T any](ctx context.Context, kind, name, format string, value *T) error {
-	out, err := command.Output(ctx, podmanTimeout, "podman", kind, "inspect", "--format="+format, "--", name)
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", kind, "inspect", "--format="+format, "--", name)
 	if err == nil {
 		err = json.Unmarshal(out, value)
 	}

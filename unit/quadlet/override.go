@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -26,5 +27,5 @@ func (r *Runner) overrideSettings() (podman.Option, error) {
 	file := filepath.Join(r.cfg.Dir, ".containers.conf")
 	variable := podman.Quote("CONTAINERS_CONF_OVERRIDE=" + escapeSpecifiers(file))
 	option := podman.Option{Section: "Service", Name: "Environment", Value: variable}
-	return option, replaceFile(file, fmt.Appendf(nil, overrideText, r.hooksDir()), defaultMode(false))
+	return option, replaceFile(file, fmt.Appendf(nil, overrideText, r.hooksDir()), bundlefile.DefaultMode(false))
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// OwnerIDsFact has the users who can be an Owner=, with commas between them. An entry looks like
+// ownerIDsFact has the users who can be an Owner=, with commas between them. An entry looks like
 // "ann=UID 1000 with 100000-165535; GID 1000 with 100000-165535".
-const OwnerIDsFact = "owner-ids"
+const ownerIDsFact = "owner-ids"
 
-// maxOwners bounds the size of OwnerIDsFact, and the time to find it.
+// maxOwners bounds the size of ownerIDsFact, and the time to find it.
 const maxOwners = 200
 
-// ownerIDs returns OwnerIDsFact for the first users in /etc/subuid.
+// ownerIDs returns ownerIDsFact for the first users in /etc/subuid.
 func ownerIDs() string {
 	text, _ := os.ReadFile("/etc/subuid") // without the file, no user can be an owner
 	var names, entries []string

@@ -15,7 +15,9 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -41,7 +43,7 @@ func (r *Runner) rehearse(ctx context.Context, u unit.Unit, o unit.SupplyOptions
 		return doubt("%v", err)
 	}
 	for _, name := range b.Equipment().Networks {
-		_, err := command.Output(ctx, podmanTimeout, "podman", "network", "exists", "--", name)
+		_, err := command.Output(ctx, podmanhost.Timeout, "podman", "network", "exists", "--", name)
 		exit, hasRun := errors.AsType[*exec.ExitError](err)
 		switch {
 		case err == nil:
@@ -88,14 +90,14 @@ func hasCDIKind(device string) bool {
 // SupplyStamp implements [unit.Containers]. It calls no program.
 func (r *Runner) SupplyStamp(u unit.Unit, o unit.SupplyOptions) string {
 	b := unpack(u).Bundle
-	stamp := fmt.Sprint(checkPaths(b, o.Coming), checkDevices(b.Equipment()), describeFiles(append(podmanSettings(), r.cfg.Generator)...))
-	list, _ := os.ReadFile(imageList()) // with another driver, only the hourly look notices a missing image
+	stamp := fmt.Sprint(checkPaths(b, o.Coming), checkDevices(b.Equipment()), podmanhost.DescribeFiles(append(podmanhost.Settings(), r.cfg.Generator)...))
+	list, _ := os.ReadFile(images.ListFile()) // with another driver, only the hourly look notices a missing image
 	for _, use := range b.Images() {
 		image := o.Images[use.Name]
 		mark := fmt.Sprintf(`"id":%q`, image.ID)
 		switch {
 		case image.IsLocal():
-			mark, _ = splitImageName(use.Name)
+			mark, _ = images.SplitName(use.Name)
 		case image.IsOwn() || image.Copied:
 			mark = image.Tag()
 		}

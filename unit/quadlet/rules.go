@@ -15,7 +15,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit/internal/bridge"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -220,7 +222,7 @@ func (r *Runner) installResolver(nft string, b podman.Bundle, members []member) 
 			"path":    "/bin/sh",
 			"args":    []string{"sh", "-c", resolverHook, nft},
 			"env":     []string{"PATH=" + systemPath},
-			"timeout": int(podmanTimeout.Seconds()),
+			"timeout": int(podmanhost.Timeout.Seconds()),
 		},
 	})
 	if err != nil {
@@ -290,7 +292,7 @@ func (r *Runner) leaveNetworks(ctx context.Context, q *quadlet) {
 func (r *Runner) removeRules(ctx context.Context, network string) {
 	if os.Remove(rulesFile(r.cfg.Dir, network)) == nil {
 		// The table is missing if no service has started.
-		_, _ = command.Output(ctx, podmanTimeout, nftProgram(), "delete table "+tableOf(network))
+		_, _ = command.Output(ctx, podmanhost.Timeout, nftProgram(), "delete table "+tableOf(network))
 	}
 }
 
@@ -298,5 +300,5 @@ func writeRuntimeFile(name string, text []byte) error {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return err
 	}
-	return replaceFile(name, text, defaultMode(false))
+	return replaceFile(name, text, bundlefile.DefaultMode(false))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/google/nftables"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 // RestoreRules loads the rules that isolate the networks of Compose projects, where a flush of the firewall has
@@ -34,7 +35,7 @@ func RestoreRules(ctx context.Context, dir string) error {
 		if !isRules || isLoaded {
 			continue
 		}
-		if _, err := command.Output(ctx, podmanTimeout, nftProgram(), "-f", rulesFile(dir, network)); err != nil {
+		if _, err := command.Output(ctx, podmanhost.Timeout, nftProgram(), "-f", rulesFile(dir, network)); err != nil {
 			return fmt.Errorf("load the rules of the network %s: %w", network, err)
 		}
 	}

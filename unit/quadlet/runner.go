@@ -1,7 +1,7 @@
 // Package quadlet runs Podman's Quadlet files, such as web.container, as units:
 //
 //	r, err := quadlet.Open(ctx, quadlet.Config{Runner: systemdRunner})
-//	f, err := quadlet.Bundle(os.DirFS("shop"), "web.container")
+//	f, err := bundle.ReadFile(os.DirFS("shop"), "web.container")
 //	err = r.Load(ctx, unit.Unit{Name: "web.container", File: f})
 //	err = r.Start(ctx, "web.container")
 //
@@ -32,6 +32,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -78,7 +80,7 @@ type Runner struct {
 	runner  unit.Runner
 	version podmanVersion
 	podman  podmanQueue
-	store   *imageStore
+	store   *images.Store
 	overdue atomic.Int32 // number of health checks for Err
 	listed  sharedList
 	trouble podmanTrouble
@@ -104,7 +106,7 @@ type Runner struct {
 	units  map[string]*quadlet          // loaded Quadlet files by name; guarded by mu
 	images map[string]map[string]string // from UseImages until Unload, by unit; guarded by mu
 
-	// supplied has the results of Supply while podmanFiles returns suppliedAt. Both are guarded by mu.
+	// supplied has the results of Supply while podmanhost.Files returns suppliedAt. Both are guarded by mu.
 	supplied   map[string]unit.Images
 	suppliedAt string
 }
@@ -115,7 +117,7 @@ type door = friend.Door[plumbing]
 type plumbing struct{ *Runner }
 
 // Images returns the images of the machine.
-func (r plumbing) Images() *imageStore { return r.store }
+func (r plumbing) Images() *images.Store { return r.store }
 
 var _ interface {
 	unit.Runner
@@ -147,7 +149,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	r.started = make(chan struct{}, 1)
 	r.salt = rand.Text()
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
-	r.store = newImageStore(cfg.Dir)
+	r.store = images.New(cfg.Dir)
 	r.door = friend.NewDoor(plumbing{r})
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
@@ -359,7 +361,7 @@ func (r *Runner) saveRecord(name string, q *quadlet) error {
 	if err != nil {
 		return err
 	}
-	return replaceFile(r.recordFile(name), record, mode{bits: 0o600})
+	return replaceFile(r.recordFile(name), record, bundlefile.Mode{Bits: 0o600})
 }
 
 // quadlet returns a loaded Quadlet file, or nil.

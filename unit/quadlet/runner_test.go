@@ -9,9 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/process"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -118,7 +120,7 @@ func (b *bench) open() {
 
 func (b *bench) load(name, text string) error {
 	b.t.Helper()
-	f, err := quadlet.Bundle(files("-- "+name+" --\n"+text), name)
+	f, err := bundle.ReadFile(files("-- "+name+" --\n"+text), name)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -293,4 +295,15 @@ func TestUsageHasTheNameOfTheQuadletAndCountsChildProcesses(t *testing.T) {
 			t.Fatalf("got %v, want only web.container, with the CPU time of its child", got)
 		}
 	}
+}
+
+// files returns a directory from a text with a line "-- NAME --" before each file.
+func files(text string) fstest.MapFS {
+	dir := fstest.MapFS{}
+	for part := range strings.SplitSeq("\n"+text, "\n-- ") {
+		if name, content, ok := strings.Cut(part, " --\n"); ok {
+			dir[name] = &fstest.MapFile{Data: []byte(content + "\n")}
+		}
+	}
+	return dir
 }

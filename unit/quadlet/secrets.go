@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,6 +16,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -40,11 +41,8 @@ type secretRewriter struct {
 }
 
 func (r *Runner) secretsDir(name string) string {
-	return filepath.Join(r.cfg.Dir, ".secrets-"+shortName(name))
+	return filepath.Join(r.cfg.Dir, ".secrets-"+podmanhost.ShortName(name))
 }
-
-// shortName returns a word for a unit that needs no quotes in any syntax.
-func shortName(name string) string { return fmt.Sprintf("%.6x", sha256.Sum256([]byte(name))) }
 
 // credential returns the copy for a path such as %d/password. Other paths stay unchanged.
 func (w *secretRewriter) credential(p podman.Part, source string) string {
@@ -110,7 +108,7 @@ func (w *secretRewriter) add(file string, settings map[string]string, hasUserNS 
 	// Only Podman knows the IDs that the owner of the file has in a user namespace.
 	isMapped := hasUserNS && (c.Mode&0o004 == 0 || c.UID+c.GID > 0)
 	if isEnv || isMapped {
-		c.Podman = "fleet-" + shortName(c.Path)
+		c.Podman = "fleet-" + podmanhost.ShortName(c.Path)
 	}
 	switch w.copies = append(w.copies, c); {
 	case isEnv:
@@ -128,7 +126,7 @@ func (w *secretRewriter) add(file string, settings map[string]string, hasUserNS 
 func writeSecrets(copies []secretCopy, values map[string][]byte) (err error) {
 	for _, c := range copies {
 		if values[c.Secret] != nil {
-			err = errors.Join(err, os.MkdirAll(filepath.Dir(c.Path), 0o755), replaceFile(c.Path, values[c.Secret], mode{c.Mode, owner{c.UID, c.GID}}))
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(c.Path), 0o755), replaceFile(c.Path, values[c.Secret], bundlefile.Mode{c.Mode, bundlefile.Owner{c.UID, c.GID}}))
 		}
 	}
 	return err
@@ -141,10 +139,10 @@ func registerSecrets(ctx context.Context, copies []secretCopy) error {
 			continue
 		}
 		// Never use --replace: for a new name, Podman 5.4 then deletes another secret.
-		if _, err := command.Output(ctx, podmanTimeout, "podman", "secret", "exists", c.Podman); err == nil {
+		if _, err := command.Output(ctx, podmanhost.Timeout, "podman", "secret", "exists", c.Podman); err == nil {
 			continue
 		}
-		_, err := command.Pipe(ctx, podmanTimeout, "unused", "podman", "secret", "create", "--driver=shell",
+		_, err := command.Pipe(ctx, podmanhost.Timeout, "unused", "podman", "secret", "create", "--driver=shell",
 			"--driver-opts=store=true,list=true,delete=true,lookup=cat '"+c.Path+"'", c.Podman, "-")
 		if err != nil {
 			return fmt.Errorf("secret %s: %w", c.Secret, err)
@@ -158,7 +156,7 @@ func (r *Runner) removeSecrets(ctx context.Context, name string, q *quadlet) {
 	for _, c := range q.Secrets {
 		if c.Podman != "" {
 			_ = r.podman.do(ctx, "", func(ctx context.Context) error { // it has no value without its file
-				_, err := command.Output(ctx, podmanTimeout, "podman", "secret", "rm", c.Podman)
+				_, err := command.Output(ctx, podmanhost.Timeout, "podman", "secret", "rm", c.Podman)
 				return err
 			})
 		}
@@ -166,8 +164,8 @@ func (r *Runner) removeSecrets(ctx context.Context, name string, q *quadlet) {
 }
 
 // replaceFile replaces a file in one step.
-func replaceFile(name string, text []byte, m mode) error {
-	return atomicfile.Write(name, bytes.NewReader(text), m.options())
+func replaceFile(name string, text []byte, m bundlefile.Mode) error {
+	return atomicfile.Write(name, bytes.NewReader(text), m.Options())
 }
 
 func escapeSpecifiers(text string) string { return strings.ReplaceAll(text, "%", "%%") }

@@ -13,7 +13,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -61,7 +63,7 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 	if isAhead && doubt == nil {
 		doubt = checkDevices(unpack(u).Equipment())
 	}
-	files, key := podmanFiles()+describeFiles(r.cfg.Generator), fmt.Sprint(u.Name, u.File.Hash())
+	files, key := podmanhost.Files()+podmanhost.DescribeFiles(r.cfg.Generator), fmt.Sprint(u.Name, u.File.Hash())
 	r.mu.Lock()
 	if r.suppliedAt != files {
 		r.suppliedAt, r.supplied = files, map[string]unit.Images{}
@@ -133,9 +135,9 @@ func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 		if _, done := found[use.Name]; done {
 			continue
 		}
-		image, err := r.store.get(ctx, use, o, running)
+		image, err := r.store.Get(ctx, use, o, running)
 		lack, isLack := errors.AsType[*unit.LackError](err)
-		_, isFinal := errors.AsType[finalLack](err)
+		_, isFinal := errors.AsType[images.FinalLack](err)
 		switch {
 		case err == nil:
 			found[use.Name] = image
@@ -153,15 +155,15 @@ func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 }
 
 // runningImages returns the images of the running containers of a loaded unit, but only if an image of the unit has no digest yet.
-func (r *Runner) runningImages(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) (running []runningImage, _ error) {
+func (r *Runner) runningImages(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) (running []images.Running, _ error) {
 	q := r.quadlet(name)
-	if !adopt || q == nil || !slices.ContainsFunc(uses, func(use podman.ImageUse) bool { return q.Images[use.Name] == "" && !isLocal(use) }) {
+	if !adopt || q == nil || !slices.ContainsFunc(uses, func(use podman.ImageUse) bool { return q.Images[use.Name] == "" && !images.IsLocal(use) }) {
 		return nil, nil
 	}
 	all, err := listContainers(ctx)
 	for _, c := range all {
 		if q.owns(c.service()) && c.State == "running" {
-			running = append(running, runningImage{Name: c.Image, ID: c.ImageID})
+			running = append(running, images.Running{Name: c.Image, ID: c.ImageID})
 		}
 	}
 	return running, err
@@ -184,7 +186,7 @@ func (r *Runner) UseImages(name string, images unit.Images) {
 
 // KeepImages implements [unit.Containers]. It leaves alone the images of other programs, and those of containers.
 func (r *Runner) KeepImages(ctx context.Context, needed []unit.Image) error {
-	return r.store.keep(ctx, needed)
+	return r.store.Keep(ctx, needed)
 }
 
 // imagesFor returns quadlet.Images for the next Load of a unit.

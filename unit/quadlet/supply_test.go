@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // pullingPodman has the images named "here", and cannot pull those named "bad".
@@ -56,7 +56,7 @@ func TestFetchPullsWhatTheStartWouldPull(t *testing.T) {
 		{"-- k.kube --\n[Kube]\nYaml=k.yml\n-- k.yml --\nspec: {containers: [{image: a}, {image: here-bad, imagePullPolicy: Never}]}", "a"},
 	} {
 		name := strings.Fields(c[0])[1]
-		f, err := quadlet.Bundle(files(c[0]+"\n"), name)
+		f, err := bundle.ReadFile(files(c[0]+"\n"), name)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,7 +81,7 @@ func TestFetchExpectsNoImageFromALoadedContainer(t *testing.T) {
 	b.must(os.WriteFile(dir+"/podman", []byte(pullingPodman), 0o700))
 	t.Setenv("PATH", dir)
 	for after, fails := range map[string]bool{"db.service": true, "db.container": true, "db.service login.service": false} {
-		f, err := quadlet.Bundle(files("-- web.container --\n[Container]\nImage=bad\n[Unit]\nAfter="+after+"\n"), "web.container")
+		f, err := bundle.ReadFile(files("-- web.container --\n[Container]\nImage=bad\n[Unit]\nAfter="+after+"\n"), "web.container")
 		b.must(err)
 		if err := b.Fetch(t.Context(), unit.Unit{Name: "web.container", File: f}); (err != nil) != fails {
 			t.Errorf("After=%s: got the error %v", after, err)
@@ -95,7 +95,7 @@ func TestUnitsThatAreLoadedTogetherShareOneListOfContainers(t *testing.T) {
 	t.Setenv("PATH", dir)
 	var units []unit.Unit
 	for _, name := range []string{"a.container", "b.container"} {
-		f, err := quadlet.Bundle(files("-- "+name+" --\n[Container]\nExec=/bin/true --name "+name+"\n"), name)
+		f, err := bundle.ReadFile(files("-- "+name+" --\n[Container]\nExec=/bin/true --name "+name+"\n"), name)
 		b.must(err)
 		units = append(units, unit.Unit{Name: name, File: f})
 	}
@@ -123,7 +123,7 @@ func TestAMachineTakesOnlyTheImageForItsArchitecture(t *testing.T) {
 	b.must(os.WriteFile(dir+"/podman", []byte(twoArchitectures), 0o700))
 	t.Setenv("PATH", dir)
 	const name = "images.example/a"
-	f, err := quadlet.Bundle(files("-- web.container --\n[Container]\nImage="+name+"\n"), "web.container")
+	f, err := bundle.ReadFile(files("-- web.container --\n[Container]\nImage="+name+"\n"), "web.container")
 	b.must(err)
 	for _, c := range []struct {
 		pin  unit.Image

@@ -2,53 +2,16 @@ package quadlet
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 // podmanBeat is the time between two tests of a Podman whose calls succeed. An idle machine makes no call.
-// Podman writes to the disk even for a list, so the test is skipped while podmanFiles stays the same.
+// Podman writes to the disk even for a list, so the test is skipped while podmanhost.Files stays the same.
 const podmanBeat = 5 * time.Minute
-
-var graphRoot = regexp.MustCompile(`(?m)^\s*graphroot\s*=\s*["'](/[^"']*)`)
-
-// StorageDir returns the folder with the images and containers of root. It does not ask Podman.
-func StorageDir() string {
-	text, _ := os.ReadFile("/etc/containers/storage.conf") // without the file, Podman has its default
-	if m := graphRoot.FindSubmatch(text); m != nil {
-		return string(m[1])
-	}
-	return "/var/lib/containers/storage"
-}
-
-// podmanFiles describes the program, its libraries, its settings and its storage. It also changes once a day.
-func podmanFiles() string {
-	storage := StorageDir()
-	return time.Now().Format(time.DateOnly) + describeFiles(append(podmanSettings(), storage+"/db.sql", storage+"/*/*.json")...)
-}
-
-// podmanSettings returns the patterns for the program, its libraries and its settings.
-func podmanSettings() []string {
-	program, _ := exec.LookPath("podman") // a missing one is a change
-	return []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*"}
-}
-
-func describeFiles(patterns ...string) (text string) {
-	for _, pattern := range patterns {
-		paths, _ := filepath.Glob(pattern)
-		for _, path := range paths {
-			if info, err := os.Stat(path); err == nil {
-				text += fmt.Sprint(path, info.Size(), info.Mode(), info.ModTime())
-			}
-		}
-	}
-	return text
-}
 
 // podmanTrouble tells a Podman that fails from a call that fails.
 type podmanTrouble struct {
@@ -83,9 +46,9 @@ func (r plumbing) PodmanErr(ctx context.Context) error {
 		suspected, files := t.suspected, t.files
 		go func() {
 			var err error
-			if suspected || files != podmanFiles() {
+			if suspected || files != podmanhost.Files() {
 				_, err = listContainers(context.WithoutCancel(ctx)) // it has a time limit
-				files = podmanFiles()
+				files = podmanhost.Files()
 			}
 			t.mu.Lock()
 			defer t.mu.Unlock()

@@ -13,7 +13,9 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -63,7 +65,7 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 	for name, value := range s.Labels {
 		argv = append(argv, "--label="+name+"="+value)
 	}
-	_, err := command.Output(ctx, podmanTimeout, append(argv, "--", v.Name)...)
+	_, err := command.Output(ctx, podmanhost.Timeout, append(argv, "--", v.Name)...)
 	return err
 }
 
@@ -84,7 +86,7 @@ func (r *Runner) VolumePath(ctx context.Context, v unit.Volume) (string, error) 
 
 func (r *Runner) findVolumesDir(ctx context.Context) (string, error) {
 	if r.volumesDir.Load() == nil {
-		out, err := command.Output(ctx, podmanTimeout, "podman", "info", "--format={{.Store.VolumePath}}")
+		out, err := command.Output(ctx, podmanhost.Timeout, "podman", "info", "--format={{.Store.VolumePath}}")
 		if err != nil {
 			return "", fmt.Errorf("find podman's volumes: %w", err)
 		}
@@ -129,7 +131,7 @@ func (v podmanVolume) isMountedByPodman() bool {
 
 func readPodmanVolume(ctx context.Context, name string) (podmanVolume, error) {
 	var all []podmanVolume
-	out, err := command.Output(ctx, podmanTimeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
@@ -154,11 +156,11 @@ func inspectPodmanVolume(ctx context.Context, name string) (path string, s volum
 	s = volumeSettings{Labels: v.Labels, Options: v.Options["o"]}
 	// Podman may give a new volume without an owner to the user of its first container.
 	if s.Options == "" {
-		var o owner
+		var o bundlefile.Owner
 		if info, err := os.Stat(v.Mountpoint); err == nil { // else reading the files fails
-			o = ownerOf(info)
+			o = bundlefile.OwnerOf(info)
 		}
-		s.Options = fmt.Sprintf("uid=%d,gid=%d", o.uid, o.gid)
+		s.Options = fmt.Sprintf("uid=%d,gid=%d", o.Uid, o.Gid)
 	}
 	return v.Mountpoint, s, nil
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // This file prints the warnings, events and errors of package deploy.
@@ -165,7 +165,7 @@ func (a *app) describe(ctx context.Context, err error) string {
 	}
 	text := shown.On(a.machineName(ctx, e.Verdict.Machine, false))
 	if dir := a.files[e.Unit]; dir != nil {
-		text = quadlet.AddLine(dir, text)
+		text = bundle.AddLine(dir, text)
 	}
 	return text
 }

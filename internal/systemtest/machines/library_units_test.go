@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -55,7 +56,7 @@ func TestAProgramRunsAContainer(t *testing.T) {
 		defer systemdRunner.Close()
 		r, err := quadlet.Open(ctx, quadlet.Config{Runner: systemdRunner})
 		ok(t, err)
-		f, err := quadlet.Bundle(os.DirFS("shop"), "web.container")
+		f, err := bundle.ReadFile(os.DirFS("shop"), "web.container")
 		ok(t, err)
 		err = r.Load(ctx, unit.Unit{Name: "web.container", File: f})
 		ok(t, err)

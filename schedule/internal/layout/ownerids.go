@@ -12,7 +12,7 @@ import (
 // This file keeps the data of a unit with Owner= off a machine on which that user has other IDs. Files keep their
 // numeric owners in each copy and backup. On such a machine the unit could not read them, and another user might.
 //
-//  1. Each machine publishes the IDs of its users, see quadlet.OwnerIDsFact.
+//  1. Each machine publishes the IDs of its users, in the fact "owner-ids".
 //  2. The engine records those of the machine with the data in Volume.OwnerIDs, where they outlast that machine.
 //  3. The plan of each move, fail-over and restore compares the record with its target.
 

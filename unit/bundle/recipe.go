@@ -1,4 +1,4 @@
-package quadlet
+package bundle
 
 import (
 	"context"
@@ -161,7 +161,7 @@ func flagsOf(p podman.Part, isCompose bool) (flags []string, _ error) {
 			}
 			switch {
 			case needlessFlag.MatchString(flag), isCompose && fullNameFlag.MatchString(flag):
-			case portableFlag.MatchString(flag):
+			case podman.PortableFlag.MatchString(flag):
 				flags = append(flags, flag)
 			default:
 				return nil, obstacle(key)
@@ -337,8 +337,3 @@ func openContext(folder fs.FS, name string) (fs.FS, error) {
 	}
 	return dir, err
 }
-
-// portableFlag matches the flags that mean the same on each machine.
-var portableFlag = regexp.MustCompile(`(?s)^--(no-cache|pull|squash|squash-all|network=(host|none|private|default)|build-arg=[^=]+=.*|env=[^=]+=.*|` +
-	`build-context=[^=]+=container-image://[0-9a-f]{64}|` +
-	`(add-host|annotation|dns|dns-option|dns-search|label|no-cache|pull|retry|retry-delay|shm-size|target|tls-verify|ulimit)=.*)$`)

@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"fmt"

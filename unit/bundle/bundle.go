@@ -1,4 +1,4 @@
-package quadlet
+package bundle
 
 import (
 	"errors"
@@ -10,18 +10,16 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/internal/podman"
 	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
-
-// maxBundle is the maximum size in bytes of all files that a unit refers to.
-const maxBundle = 1 << 20
 
 // parentName stands for ".." in the names of bundled files, which are relative to the unit file.
 const parentName = "_parent"
 
-// Bundle reads a Quadlet file and all files that it refers to, and returns them as
+// ReadFile reads a Quadlet file and all files that it refers to, and returns them as
 // one unit file. See [unit.File.WithFiles]. These files are added:
 //
 //   - volumes, networks, images and builds that a file names, for example data.volume
@@ -31,12 +29,12 @@ const parentName = "_parent"
 //   - the drop-ins of each file, for example web.container.d/ports.conf or container.d/all.conf
 //
 // An error names the file and the line that refers to a missing file, or to a link that leaves dir.
-func Bundle(dir fs.FS, name string) (*unit.File, error) {
+func ReadFile(dir fs.FS, name string) (*unit.File, error) {
 	e, err := ReadEntry(dir, name)
 	return e.File, err
 }
 
-// ReadEntry is like Bundle, but also tells where the parts come from. To a unit file of systemd it
+// ReadEntry is like ReadFile, but also tells where the parts come from. To a unit file of systemd it
 // appends the drop-ins. An instance without a file gets the file of its template. Unlike [ReadFolder]
 // it does not search subdirectories.
 func ReadEntry(dir fs.FS, name string) (Entry, error) {
@@ -60,8 +58,8 @@ type bundler struct {
 	base    string            // directory of the unit file
 	options []podman.Option   // of the unit file
 	files   map[string]string // texts by name
-	modes   modes
-	author  owner // of the unit file
+	modes   bundlefile.Modes
+	author  bundlefile.Owner // of the unit file
 	added   map[*source]bool
 	size    int64
 
@@ -71,7 +69,7 @@ type bundler struct {
 }
 
 func (x *index) newBundler(name string, s *source) *bundler {
-	b := &bundler{index: x, base: path.Dir(s.Path), files: map[string]string{}, modes: modes{}, added: map[*source]bool{}}
+	b := &bundler{index: x, base: path.Dir(s.Path), files: map[string]string{}, modes: bundlefile.Modes{}, added: map[*source]bool{}}
 	b.Name = name
 	b.Paths = map[string]string{}
 	return b
@@ -93,7 +91,7 @@ func (b *bundler) bundleUnit(s *source, extra []unit.Option) (Entry, error) {
 	for _, o := range extra {
 		b.options = append(b.options, podman.Option(o))
 	}
-	f, err := fromPodman(append(b.options, b.modes.options()...))
+	f, err := bundlefile.FromPodman(append(b.options, b.modes.Options()...))
 	if err == nil {
 		b.File, err = f.WithFiles(b.files)
 	}
@@ -108,7 +106,7 @@ func (b *bundler) collectPlain(s *source) error {
 		if err := b.use(s); err != nil {
 			return err
 		}
-		b.options = append(b.options, toPodman(s.File)...)
+		b.options = append(b.options, bundlefile.ToPodman(s.File)...)
 	}
 	return nil
 }
@@ -118,7 +116,7 @@ func (b *bundler) collect(s *source) error {
 		return fmt.Errorf("%s belongs to the pod %s: use %s instead", s.Path, pod, pod)
 	}
 	if info, err := fs.Stat(b.dir, s.Path); err == nil {
-		b.author = ownerOf(info)
+		b.author = bundlefile.OwnerOf(info)
 	}
 	s, isBundle, err := b.unpack(s)
 	if err != nil {
@@ -160,12 +158,12 @@ func (b *bundler) collect(s *source) error {
 // directory take precedence over the contained ones.
 func (b *bundler) unpack(s *source) (_ *source, isBundle bool, err error) {
 	main, files := s.File.SplitFiles()
-	known := readModes(main)
+	known := bundlefile.ReadModes(main)
 	if len(files)+len(known) == 0 {
 		return s, false, nil
 	}
 	dir, err := fs.Sub(b.dir, b.base)
-	b.index, b.base = newIndex(layers{dir, known.filesystem(files)}), "."
+	b.index, b.base = newIndex(layers{dir, known.Filesystem(files)}), "."
 	s = b.add(&source{Source: Source{Name: s.Name, Path: s.Name, File: main}})
 	b.addTop(b.dir)
 	return s, true, err
@@ -192,7 +190,7 @@ func (b *bundler) addPart(name string, file *source) error {
 		if b.skipsBuilds && path.Ext(name) == ".build" && name != b.Name {
 			continue
 		}
-		options, text := toPodman(s.File), s.text
+		options, text := bundlefile.ToPodman(s.File), s.text
 		for i, o := range options {
 			var err error
 			if options[i], err = b.addReferences(p, path.Dir(file.Path), o); err != nil {
@@ -200,11 +198,11 @@ func (b *bundler) addPart(name string, file *source) error {
 			}
 		}
 		if s == file && name == b.Name {
-			b.options = slices.DeleteFunc(options, func(o podman.Option) bool { return o.Section == modesSection })
+			b.options = slices.DeleteFunc(options, func(o podman.Option) bool { return o.Section == bundlefile.ModesSection })
 			continue
 		}
-		if !slices.Equal(options, toPodman(s.File)) {
-			f, err := fromPodman(options)
+		if !slices.Equal(options, bundlefile.ToPodman(s.File)) {
+			f, err := bundlefile.FromPodman(options)
 			if err != nil {
 				return fmt.Errorf("%s: %w", s.Path, err)
 			}
@@ -310,7 +308,7 @@ func (b *bundler) addRelative(p podman.Part, dir, ref string, mounted bool) (str
 	if !fs.ValidPath(target) {
 		return ref, errors.New("a relative path must not leave the directory of the file")
 	}
-	if text, m, ok := inlineFile(p, path.Clean(ref)); ok {
+	if text, m, ok := bundlefile.InlineFile(p, path.Clean(ref)); ok {
 		name := b.nameOf(target)
 		b.files[name] = text
 		b.modes[name] = m
@@ -324,8 +322,8 @@ func (b *bundler) addRelative(p podman.Part, dir, ref string, mounted bool) (str
 		targets, _ = fs.Glob(b.dir, target) // a bad pattern matches nothing
 	}
 	for _, target := range targets {
-		if _, err := fs.Lstat(b.dir, target); errors.Is(err, fs.ErrNotExist) && slices.Contains(p.Values(modesSection, "Create"), ref) {
-			b.modes[b.nameOf(target)] = defaultMode(true)
+		if _, err := fs.Lstat(b.dir, target); errors.Is(err, fs.ErrNotExist) && slices.Contains(p.Values(bundlefile.ModesSection, "Create"), ref) {
+			b.modes[b.nameOf(target)] = bundlefile.DefaultMode(true)
 		} else if err := b.addPath(b.nameOf(target), target, mounted); err != nil {
 			return ref, err
 		}
@@ -379,7 +377,7 @@ func (b *bundler) addPath(name, file string, mounted bool) error {
 		}
 	}
 	if mounted {
-		b.modes.add(name, info, b.author, info.IsDir() && len(entries) == 0)
+		b.modes.Add(name, info, b.author, info.IsDir() && len(entries) == 0)
 	}
 	for _, e := range entries {
 		below := path.Join(file, e.Name())
@@ -395,15 +393,15 @@ func (b *bundler) addPath(name, file string, mounted bool) error {
 }
 
 func (b *bundler) count(bytes int64) error {
-	if b.size += bytes; b.size > maxBundle {
-		return fmt.Errorf("the files of %s are larger than %d bytes: use a volume or an image for large files", b.Name, maxBundle)
+	if b.size += bytes; b.size > bundlefile.MaxSize {
+		return fmt.Errorf("the files of %s are larger than %d bytes: use a volume or an image for large files", b.Name, bundlefile.MaxSize)
 	}
 	return nil
 }
 
 func (b *bundler) bundle() podman.Bundle {
-	main, _ := fromPodman(b.options) // entry reports the error
-	return openBundle(b.Name, main, b.files)
+	main, _ := bundlefile.FromPodman(b.options) // entry reports the error
+	return bundlefile.Open(b.Name, main, b.files)
 }
 
 // addImplied adds the volumes, networks and images that the unit names by their service or by their

@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"cmp"
@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,21 +29,21 @@ const newImageLife = 6 * time.Hour
 
 // HoldImage makes an image of this machine an own image, for example after a build. Keep spares it for six
 // hours, or until the program ends. The name is the one in the files of the units.
-func (s *imageStore) HoldImage(ctx context.Context, name, id string) (unit.Image, error) {
+func (s *Store) HoldImage(ctx context.Context, name, id string) (unit.Image, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	found, err := s.findID(ctx, strings.TrimPrefix(id, "sha256:"))
 	if err != nil || found.ID == "" {
 		return unit.Image{}, cmp.Or(err, fmt.Errorf("this machine has no image with the ID %q", id))
 	}
-	repository, _ := splitImageName(name)
+	repository, _ := SplitName(name)
 	s.fresh.Store(found.ID, time.Now().Add(newImageLife))
 	image := unit.Image{Repository: repository, ID: found.ID, IDs: map[string]string{found.Architecture: found.ID}}
 	return image, s.tagCopy(ctx, found, repository)
 }
 
 // CopyImage gets an own image from the peers for all its architectures, unless the machine has it.
-func (s *imageStore) CopyImage(ctx context.Context, image unit.Image) (err error) {
+func (s *Store) CopyImage(ctx context.Context, image unit.Image) (err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, id := range slices.Sorted(maps.Values(image.IDs)) {
@@ -54,7 +55,7 @@ func (s *imageStore) CopyImage(ctx context.Context, image unit.Image) (err error
 }
 
 // HasImage reports whether this machine or one of its peers has the image with an ID.
-func (s *imageStore) HasImage(ctx context.Context, id string) bool {
+func (s *Store) HasImage(ctx context.Context, id string) bool {
 	if found, _ := s.findID(ctx, id); found.ID != "" { // after an error, a peer may have it
 		return true
 	}
@@ -70,7 +71,7 @@ func (s *imageStore) HasImage(ctx context.Context, id string) bool {
 
 // LoadImages reads the output of "docker save" or "podman save", and holds its images as HoldImage does. It
 // returns them by their names in the archive. These names keep their meaning for Podman.
-func (s *imageStore) LoadImages(ctx context.Context, archive io.Reader) (unit.Images, error) {
+func (s *Store) LoadImages(ctx context.Context, archive io.Reader) (unit.Images, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	dir, err := s.tempDir()
@@ -90,7 +91,7 @@ func (s *imageStore) LoadImages(ctx context.Context, archive io.Reader) (unit.Im
 	}
 	for _, image := range all {
 		s.fresh.Store(image.ID, time.Now().Add(newImageLife))
-		repository, _ := splitImageName(image.Names[0])
+		repository, _ := SplitName(image.Names[0])
 		if err := s.add(ctx, dir, image, repository, false); err != nil {
 			return nil, fmt.Errorf("%s: %w", image.Names[0], err)
 		}
@@ -125,7 +126,7 @@ func addNames(images unit.Images, image imagearchive.Image) error {
 }
 
 // getOwn returns the image for the architecture of this machine, or one that the machine can emulate.
-func (s *imageStore) getOwn(ctx context.Context, name string, want unit.Image) (unit.Image, error) {
+func (s *Store) getOwn(ctx context.Context, name string, want unit.Image) (unit.Image, error) {
 	architectures := slices.Sorted(maps.Keys(want.IDs))
 	id := want.IDs[runtime.GOARCH]
 	if i := slices.IndexFunc(architectures, canRun); id == "" && i >= 0 {
@@ -143,24 +144,24 @@ func (s *imageStore) getOwn(ctx context.Context, name string, want unit.Image) (
 	if errors.Is(err, errNoPeer) {
 		reason += "; to build it again, run fleetctl apply, or else load it again"
 	}
-	return unit.Image{}, finalLack{&unit.LackError{Reason: reason}}
+	return unit.Image{}, FinalLack{&unit.LackError{Reason: reason}}
 }
 
 // tagCopy gives an image the tag by which units run it without a digest.
-func (s *imageStore) tagCopy(ctx context.Context, found storedImage, repository string) error {
+func (s *Store) tagCopy(ctx context.Context, found Stored, repository string) error {
 	s.unneeded.Delete(found.ID)
 	tag := unit.Image{Repository: repository, ID: found.ID}.Tag()
 	if slices.Contains(found.RepoTags, tag) {
 		return nil
 	}
-	if _, err := command.Output(ctx, podmanTimeout, "podman", "tag", found.ID, tag); err != nil {
+	if _, err := command.Output(ctx, podmanhost.Timeout, "podman", "tag", found.ID, tag); err != nil {
 		return fmt.Errorf("tag %s: %w", tag, err)
 	}
 	return nil
 }
 
 // tempDir makes a folder on the disk of Podman's images. The caller removes it. After a crash, New does.
-func (s *imageStore) tempDir() (string, error) {
+func (s *Store) tempDir() (string, error) {
 	if err := os.MkdirAll(s.tempRoot(), 0o711); err != nil { // it may create the folder of Podman
 		return "", err
 	}
@@ -168,6 +169,6 @@ func (s *imageStore) tempDir() (string, error) {
 }
 
 // tempRoot differs for each dir, so that a Store removes only its own files.
-func (s *imageStore) tempRoot() string {
-	return filepath.Join(StorageDir(), "strake-tmp", shortName(s.dir))
+func (s *Store) tempRoot() string {
+	return filepath.Join(podmanhost.StorageDir(), "strake-tmp", podmanhost.ShortName(s.dir))
 }

@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"bufio"
@@ -24,7 +24,9 @@ import (
 	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 const (
@@ -34,25 +36,12 @@ const (
 	stopTimeout = 5 * time.Second
 )
 
-// BuildOptions are the options of [Store.Build].
-type BuildOptions struct {
-	// Context is a tar file. Required. Build reads it to its end before it writes to Output.
-	Context io.Reader
-	// Output gets the output of Podman and of the steps. Default: none.
-	Output io.Writer
-	// Login is the content of a containers-auth.json(5). For other registries, the logins of the machine count.
-	Login []byte
-	// Bridge gives the steps a network of their own, with this name and on a bridge with this name. A firewall can then
-	// tell them from other containers. It has no effect with --network=host or none. Default: Podman's network.
-	Bridge string
-}
-
 // Build builds an image on this machine, and returns its ID. Pass the ID to [Store.HoldImage]. The machine runs
 // one build at a time. Build deletes the context before it returns, and keeps the layers as a cache: call
 // [Store.SweepBuilds] at the start and then each hour.
-func (s *imageStore) Build(ctx context.Context, b unit.Build, o BuildOptions) (id string, err error) {
+func (s *Store) Build(ctx context.Context, b unit.Build, o podmanhost.BuildOptions) (id string, err error) {
 	for _, flag := range b.Flags {
-		if !portableFlag.MatchString(flag) {
+		if !podman.PortableFlag.MatchString(flag) {
 			name, _, _ := strings.Cut(flag, "=")
 			return "", fmt.Errorf("a build cannot have the flag %q, or not with this value", name)
 		}
@@ -92,7 +81,7 @@ func (s *imageStore) Build(ctx context.Context, b unit.Build, o BuildOptions) (i
 	return id, errors.Join(end(), job.cache.keep(ending, b.Image, id))
 }
 
-func (s *imageStore) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
+func (s *Store) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
 	release = func() { <-s.buildTurn }
 	select {
 	case s.buildTurn <- struct{}{}:
@@ -121,7 +110,7 @@ type buildJob struct {
 
 func (j *buildJob) path(name string) string { return filepath.Join(j.dir, name) }
 
-func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
+func (j *buildJob) prepare(ctx context.Context, o podmanhost.BuildOptions) error {
 	if err := os.Mkdir(j.path("context"), 0o755); err != nil {
 		return err
 	}
@@ -179,7 +168,7 @@ func (j *buildJob) addOwnFlags() error {
 		switch {
 		case !strings.ContainsAny(argument, "\r\n") && len(argument) <= bufio.MaxScanTokenSize/2:
 			file.WriteString(argument + "\n")
-		case mayExport(name):
+		case podman.MayExport(name):
 			j.env = append(j.env, argument)
 			j.flags = append(j.flags, "--build-arg="+name)
 		default:
@@ -195,14 +184,14 @@ func (j *buildJob) useBridge(ctx context.Context, name string) (remove func(), _
 	if name == "" || slices.Contains(j.Flags, "--network=host") || slices.Contains(j.Flags, "--network=none") {
 		return func() {}, nil
 	}
-	_, err := command.Output(ctx, podmanTimeout, "podman", "network", "create", "--ignore", "--disable-dns", "--interface-name="+name, "--", name)
+	_, err := command.Output(ctx, podmanhost.Timeout, "podman", "network", "create", "--ignore", "--disable-dns", "--interface-name="+name, "--", name)
 	if err != nil {
 		return nil, fmt.Errorf("create the network of the build: %w", err)
 	}
 	j.flags = append(j.flags, "--network="+name)
 	return func() {
 		// After a failure, the next build uses the network, and removes it.
-		_, _ = command.Output(context.WithoutCancel(ctx), podmanTimeout, "podman", "network", "rm", "--", name)
+		_, _ = command.Output(context.WithoutCancel(ctx), podmanhost.Timeout, "podman", "network", "rm", "--", name)
 	}, nil
 }
 

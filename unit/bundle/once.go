@@ -1,4 +1,4 @@
-package quadlet
+package bundle
 
 import (
 	"errors"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -70,7 +71,7 @@ func (b *Builds) IsBundledAs(stored, f *unit.File) bool {
 	if !slices.ContainsFunc(b.all, func(r *Recipe) bool { return present[r.File] != "" }) {
 		return false
 	}
-	modes := readModes(f)
+	modes := bundlefile.ReadModes(f)
 	options, files := withoutFiles(stored, func(name string, isDir bool) bool {
 		_, hasFile := present[name]
 		_, hasMode := modes[name]
@@ -91,7 +92,7 @@ func withoutFiles(f *unit.File, drops func(name string, isDir bool) bool) ([]uni
 	maps.DeleteFunc(files, func(name, _ string) bool { return drops(name, false) })
 	return slices.DeleteFunc(main.Options(), func(o unit.Option) bool {
 		var name string
-		if o.Section != modesSection {
+		if o.Section != bundlefile.ModesSection {
 			return false
 		}
 		_, err := fmt.Sscanf(o.Value, "%q", &name)
@@ -169,7 +170,7 @@ func namesOf(f *unit.File) map[string]bool {
 	for name := range files {
 		names[name] = true
 	}
-	for name := range readModes(f) {
+	for name := range bundlefile.ReadModes(f) {
 		names[name] = true
 	}
 	return names
@@ -234,7 +235,7 @@ func (b *bundler) readBuilds(lean *unit.File) (*Builds, error) {
 		return nil, err
 	}
 	detachedMain, detachedFiles := detached.SplitFiles()
-	for _, use := range openBundle(b.Name, detachedMain, detachedFiles).Images() {
+	for _, use := range bundlefile.Open(b.Name, detachedMain, detachedFiles).Images() {
 		for _, r := range builds.all {
 			switch {
 			case use.Name != r.Image || slices.Contains(builds.Recipes, r):
@@ -268,7 +269,7 @@ func (b *bundler) recipeOf(s *source, chain ...string) (*Recipe, error) {
 	}
 	p := b.part(s)
 	for _, dropIn := range b.dropInsOf(p.Service()) {
-		p.Overrides = append(p.Overrides, toPodman(dropIn.File)...)
+		p.Overrides = append(p.Overrides, bundlefile.ToPodman(dropIn.File)...)
 	}
 	r, err := readRecipe(b.dir, path.Dir(s.Path), p, b.isCompose())
 	if err != nil {

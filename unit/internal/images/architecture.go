@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"bytes"
@@ -29,7 +29,7 @@ func canRun(architecture string) bool {
 	return bytes.HasPrefix(entry, []byte("enabled"))
 }
 
-// architectureOf returns the architecture of an image that imageStore has returned.
+// architectureOf returns the architecture of an image that Store has returned.
 func architectureOf(image unit.Image) string {
 	for architecture, id := range image.IDs {
 		if id == image.ID {
@@ -43,10 +43,10 @@ func architectureOf(image unit.Image) string {
 // and run all the same. So the lack is doubtful if the unit may have run before there was this check.
 func wrongArchitecture(name, architecture string, mayHaveRun bool) error {
 	reason := fmt.Sprintf("the image %s is for %s, and this machine is %s", name, architecture, runtime.GOARCH)
-	return finalLack{&unit.LackError{Reason: reason, Doubtful: mayHaveRun}}
+	return FinalLack{&unit.LackError{Reason: reason, Doubtful: mayHaveRun}}
 }
 
-// finalLack is a lack that no command of a unit can mend.
-type finalLack struct{ *unit.LackError }
+// FinalLack is a lack that no command of a unit can mend.
+type FinalLack struct{ *unit.LackError }
 
-func (e finalLack) Unwrap() error { return e.LackError }
+func (e FinalLack) Unwrap() error { return e.LackError }

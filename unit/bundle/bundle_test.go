@@ -1,4 +1,4 @@
-package quadlet_test
+package bundle_test
 
 import (
 	"io/fs"
@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/bundle"
 )
 
 // files returns a directory from a text with a line "-- NAME --" before each file.
@@ -71,7 +71,7 @@ func TestABundleContainsWhatTheFileRefersTo(t *testing.T) {
 		"shop.pod":      "app.network data.volume shop-db.container",
 		"data.volume":   "",
 	} {
-		f, err := quadlet.Bundle(app, name)
+		f, err := bundle.ReadFile(app, name)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -90,7 +90,7 @@ func TestABundleContainsWhatTheFileRefersTo(t *testing.T) {
 			t.Errorf("%s is\n%s\nwant\n%s", name, main, original)
 		}
 		// A user may print a stored unit and submit it again from another directory.
-		again, err := quadlet.Bundle(fstest.MapFS{name: &fstest.MapFile{Data: []byte(f.String())}}, name)
+		again, err := bundle.ReadFile(fstest.MapFS{name: &fstest.MapFile{Data: []byte(f.String())}}, name)
 		if err != nil || again.Hash() != f.Hash() {
 			t.Errorf("%s changes when it is submitted again: %v\n%s", name, err, again)
 		}
@@ -106,7 +106,7 @@ func TestBundleRefusesFiles(t *testing.T) {
 		{"web.container", "[Container", "web.container: line 1: unable to find end of section"},
 		{"app.kube", "[Kube]\nYaml=big.yaml\n-- big.yaml --\n" + strings.Repeat("x", 1<<20), "app.kube: line 2: Yaml=big.yaml: the files of app.kube are larger than 1048576 bytes: use a volume or an image for large files"},
 	} {
-		_, err := quadlet.Bundle(files("-- "+c.name+" --\n"+c.text), c.name)
+		_, err := bundle.ReadFile(files("-- "+c.name+" --\n"+c.text), c.name)
 		if err == nil || err.Error() != c.want {
 			t.Errorf("%s: got %v, want %s", c.text[:min(len(c.text), 100)], err, c.want)
 		}
@@ -120,7 +120,7 @@ func TestErrorsOfPodmanGetALineNumber(t *testing.T) {
 		"no.container: unsupported key 'Foo' in group 'Container'":          "no.container: unsupported key 'Foo' in group 'Container'",
 		"web.container: no Image or Rootfs key specified":                   "web.container: no Image or Rootfs key specified",
 	} {
-		if got := quadlet.AddLine(app, text); got != want {
+		if got := bundle.AddLine(app, text); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -146,15 +146,15 @@ Image=localhost/db:1
 func TestPartsOfAQuadletsFile(t *testing.T) {
 	dir := files("-- web.env --\nA=1\n-- cache.container --\n[Container]")
 	dir["shop.quadlets"] = &fstest.MapFile{Data: []byte(shop)}
-	parts, err := quadlet.Split(dir, "shop.quadlets")
+	parts, err := bundle.Split(dir, "shop.quadlets")
 	if err != nil {
 		t.Fatal(err)
 	}
-	units, err := quadlet.Units(parts)
+	units, err := bundle.Units(parts)
 	if want := "db.container web.container"; err != nil || strings.Join(units, " ") != want {
 		t.Errorf("units are %q, %v, want %q", units, err, want)
 	}
-	f, err := quadlet.Bundle(parts, "web.container")
+	f, err := bundle.ReadFile(parts, "web.container")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,7 +168,7 @@ func TestPartsOfAQuadletsFile(t *testing.T) {
 		"# FileName=x\n[Volume]\n---\n#FileName=x\n[Volume]":       "a.quadlets: two parts are called x.volume",
 		"# FileName=shop/web\n[Container]":                         `a.quadlets: part at line 1: "shop/web" cannot be the name of a unit`,
 	} {
-		_, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
+		_, err := bundle.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
 		if err == nil || err.Error() != want {
 			t.Errorf("%q: got %v, want %s", text, err, want)
 		}
@@ -177,12 +177,12 @@ func TestPartsOfAQuadletsFile(t *testing.T) {
 
 func TestAnErrorInAPartNamesTheLineOfTheWholeFile(t *testing.T) {
 	text := "# FileName=x\n[Volume]\n---\n# FileName=y\n[Container]\nImage\n"
-	parts, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
+	parts, err := bundle.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, ofUnits := quadlet.Units(parts)
-	_, ofBundle := quadlet.Bundle(parts, "y.container")
+	_, ofUnits := bundle.Units(parts)
+	_, ofBundle := bundle.ReadFile(parts, "y.container")
 	for _, err := range []error{ofUnits, ofBundle} {
 		if err == nil || !strings.HasPrefix(err.Error(), "a.quadlets: line 6: ") {
 			t.Errorf("got %v, want line 6 of a.quadlets", err)
@@ -194,16 +194,16 @@ func FuzzSplit(f *testing.F) {
 	f.Add(shop)
 	f.Add("#FileName=0\n[Container]\n0")
 	f.Fuzz(func(t *testing.T, text string) {
-		parts, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
+		parts, err := bundle.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
 		if err != nil {
 			return
 		}
-		units, err := quadlet.Units(parts)
+		units, err := bundle.Units(parts)
 		if err != nil && !strings.HasPrefix(err.Error(), "a.quadlets: ") {
 			t.Fatal(err)
 		}
 		for _, name := range units {
-			_, _ = quadlet.Bundle(parts, name) // must not panic
+			_, _ = bundle.ReadFile(parts, name) // must not panic
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 const (
@@ -37,8 +38,8 @@ const (
 //	DIR/running                exists during a build, and lists the containers of other builders
 type buildCache struct{ dir string }
 
-func (s *imageStore) cache() buildCache {
-	return buildCache{filepath.Join(StorageDir(), "strake-build", shortName(s.dir))}
+func (s *Store) cache() buildCache {
+	return buildCache{filepath.Join(podmanhost.StorageDir(), "strake-build", podmanhost.ShortName(s.dir))}
 }
 
 func (c buildCache) path(name string) string { return filepath.Join(c.dir, name) }
@@ -46,7 +47,7 @@ func (c buildCache) path(name string) string { return filepath.Join(c.dir, name)
 // SweepBuilds removes what a build has left at a crash, and the cache of builds that are older than 14 days. It
 // removes the whole cache if the disk has less than 10 % and less than 10 GiB free. Images that units need stay.
 // During a build it does nothing.
-func (s *imageStore) SweepBuilds(ctx context.Context) error {
+func (s *Store) SweepBuilds(ctx context.Context) error {
 	select {
 	case s.buildTurn <- struct{}{}:
 		defer func() { <-s.buildTurn }()
@@ -77,9 +78,9 @@ func (c buildCache) begin(ctx context.Context) error {
 
 // keep holds an image in place of the last one with that name.
 func (c buildCache) keep(ctx context.Context, name, id string) error {
-	repository := cacheRepository + shortName(name)
+	repository := cacheRepository + podmanhost.ShortName(name)
 	tag := fmt.Sprint(repository, ":", time.Now().Unix())
-	if _, err := command.Output(ctx, podmanTimeout, "podman", "tag", id, tag); err != nil {
+	if _, err := command.Output(ctx, podmanhost.Timeout, "podman", "tag", id, tag); err != nil {
 		return fmt.Errorf("tag %s: %w", tag, err)
 	}
 	return untagCache(ctx, func(other string, _ time.Time) bool { return other != tag && strings.HasPrefix(other, repository+":") })
@@ -169,17 +170,17 @@ func (c buildCache) drop(ctx context.Context, before time.Time) error {
 
 // untagCache removes the tags of the cache that a callback accepts.
 func untagCache(ctx context.Context, accepts func(tag string, built time.Time) bool) error {
-	out, err := command.Output(ctx, podmanTimeout, "podman", "images", "--format={{.Repository}}:{{.Tag}}")
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "images", "--format={{.Repository}}:{{.Tag}}")
 	if err != nil {
 		return fmt.Errorf("list images: %w", err)
 	}
 	for tag := range strings.FieldsSeq(string(out)) {
-		_, version := splitImageName(tag)
+		_, version := SplitName(tag)
 		seconds, invalid := strconv.ParseInt(version, 10, 64)
 		if !strings.HasPrefix(tag, cacheRepository) || invalid != nil || !accepts(tag, time.Unix(seconds, 0)) {
 			continue
 		}
-		if _, err := command.Output(ctx, podmanTimeout, "podman", "untag", tag, tag); err != nil {
+		if _, err := command.Output(ctx, podmanhost.Timeout, "podman", "untag", tag, tag); err != nil {
 			return fmt.Errorf("untag %s: %w", tag, err)
 		}
 	}
@@ -193,7 +194,7 @@ func workingContainers(ctx context.Context) (ids []string, _ error) {
 		Command []string
 		State   string
 	}
-	out, err := command.Output(ctx, podmanTimeout, "podman", "ps", "--all", "--external", "--format=json")
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "ps", "--all", "--external", "--format=json")
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}

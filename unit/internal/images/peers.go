@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"bytes"
@@ -20,6 +20,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 // peers are the machines that hand images to each other. A copy has these steps:
@@ -63,7 +64,7 @@ type copyRequest struct {
 var errNoPeer = errors.New("no other machine has it")
 
 // ServeImage hands the images of this machine to its peers. It checks no credentials: serve it only behind mutual TLS.
-func (s *imageStore) ServeImage(w http.ResponseWriter, req *http.Request) {
+func (s *Store) ServeImage(w http.ResponseWriter, req *http.Request) {
 	found, err := s.findID(req.Context(), req.URL.Query().Get("id"))
 	switch {
 	case err != nil:
@@ -84,7 +85,7 @@ func (s *imageStore) ServeImage(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-func (s *imageStore) send(ctx context.Context, w io.Writer, image storedImage, body io.Reader) error {
+func (s *Store) send(ctx context.Context, w io.Writer, image Stored, body io.Reader) error {
 	var request copyRequest
 	if err := json.NewDecoder(io.LimitReader(body, 1<<20)).Decode(&request); err != nil {
 		return err
@@ -143,7 +144,7 @@ func (p *patientWriter) Write(data []byte) (int, error) {
 }
 
 // offers yields the peers that have an image, the fastest first. It closes the channel after the last answer.
-func (s *imageStore) offers(ctx context.Context, id string) (<-chan offer, error) {
+func (s *Store) offers(ctx context.Context, id string) (<-chan offer, error) {
 	if s.peers == nil {
 		return nil, errors.New("the machines do not share images")
 	}
@@ -171,7 +172,7 @@ func (s *imageStore) offers(ctx context.Context, id string) (<-chan offer, error
 }
 
 // ask returns the zero value if a peer lacks the image, is down, or is too old.
-func (s *imageStore) ask(ctx context.Context, url string) offer {
+func (s *Store) ask(ctx context.Context, url string) offer {
 	ctx, cancel := context.WithTimeout(ctx, offerTimeout)
 	defer cancel()
 	body, err := s.peers.request(ctx, http.MethodGet, url, nil)
@@ -205,7 +206,7 @@ func (p *peers) request(ctx context.Context, method, url string, body []byte) (i
 
 // copy gets an image from a peer, unless the machine has it. It takes only an architecture that the callback accepts.
 // The image has the tag of [unit.Image.Tag] afterwards. The caller must hold s.mu for reading.
-func (s *imageStore) copy(ctx context.Context, repository, id string, accepts func(architecture string) bool) error {
+func (s *Store) copy(ctx context.Context, repository, id string, accepts func(architecture string) bool) error {
 	done := make(chan struct{})
 	for { // instances that start at once share a copy
 		other, isBusy := s.copies.LoadOrStore(id, done)
@@ -250,7 +251,7 @@ func (s *imageStore) copy(ctx context.Context, repository, id string, accepts fu
 	return err
 }
 
-func (s *imageStore) receive(ctx context.Context, o offer, repository string, present map[string]int64) error {
+func (s *Store) receive(ctx context.Context, o offer, repository string, present map[string]int64) error {
 	dir, err := s.tempDir()
 	if err != nil {
 		return err
@@ -300,7 +301,7 @@ func (r watchedReader) Read(p []byte) (int, error) {
 var errRefused = errors.New("podman has refused the image")
 
 // add hands an unpacked image to Podman, and tags it. It goes on if ctx ends, because a killed Podman leaves layers behind.
-func (s *imageStore) add(ctx context.Context, dir string, image imagearchive.Image, repository string, isOCI bool) error {
+func (s *Store) add(ctx context.Context, dir string, image imagearchive.Image, repository string, isOCI bool) error {
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	ctx = context.WithoutCancel(ctx)
@@ -333,7 +334,7 @@ func storedLayers() map[string]int64 {
 		ID   string `json:"diff-digest"`
 		Size int64  `json:"diff-size"`
 	}
-	text, _ := os.ReadFile(filepath.Join(StorageDir(), "overlay-layers/layers.json"))
+	text, _ := os.ReadFile(filepath.Join(podmanhost.StorageDir(), "overlay-layers/layers.json"))
 	_ = json.Unmarshal(text, &layers)
 	sizes := map[string]int64{}
 	for _, layer := range layers {

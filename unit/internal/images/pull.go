@@ -1,4 +1,4 @@
-package quadlet
+package images
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -47,7 +48,7 @@ type pullResult struct {
 }
 
 // pull returns a *unit.LackError if Podman has refused the image. The callback tells whether the image is of use.
-func (s *imageStore) pull(ctx context.Context, name string, use podman.ImageUse, o unit.SupplyOptions, isUseful func(unit.Image) bool) (unit.Image, error) {
+func (s *Store) pull(ctx context.Context, name string, use podman.ImageUse, o unit.SupplyOptions, isUseful func(unit.Image) bool) (unit.Image, error) {
 	s.paused.Range(func(key, last any) bool {
 		if time.Now().After(last.(pullResult).until) {
 			s.paused.Delete(key)
@@ -76,8 +77,8 @@ func (s *imageStore) pull(ctx context.Context, name string, use podman.ImageUse,
 	return image, err
 }
 
-func (s *imageStore) pullNow(ctx context.Context, name string, flags []string, login []byte) (unit.Image, error) {
-	before, err := command.Output(ctx, podmanTimeout, "podman", "images", "--quiet", "--no-trunc")
+func (s *Store) pullNow(ctx context.Context, name string, flags []string, login []byte) (unit.Image, error) {
+	before, err := command.Output(ctx, podmanhost.Timeout, "podman", "images", "--quiet", "--no-trunc")
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("list images: %w", err)
 	}
@@ -85,11 +86,11 @@ func (s *imageStore) pullNow(ctx context.Context, name string, flags []string, l
 	if err != nil {
 		return unit.Image{}, err
 	}
-	found, err := inspectImage(ctx, id)
+	found, err := Inspect(ctx, id)
 	if err != nil || found.ID == "" {
 		return unit.Image{}, cmp.Or(err, fmt.Errorf("image %s is gone after its pull", name))
 	}
-	_, tag := splitImageName(name)
+	_, tag := SplitName(name)
 	if bytes.Contains(before, []byte(found.ID)) {
 		tag = ""
 	}
@@ -100,7 +101,7 @@ func (s *imageStore) pullNow(ctx context.Context, name string, flags []string, l
 
 // pullWithLogins tries the login of the cluster, and then the logins of the machine, which the first one hides.
 // Only Podman knows which registry or mirror a name leads to.
-func (s *imageStore) pullWithLogins(ctx context.Context, name string, flags []string, login []byte) (id string, err error) {
+func (s *Store) pullWithLogins(ctx context.Context, name string, flags []string, login []byte) (id string, err error) {
 	if len(login) == 0 {
 		id, err = runPull(ctx, name, flags)
 		if lack, ok := errors.AsType[*unit.LackError](err); ok && needsLogin.MatchString(lack.Reason) {

@@ -1,4 +1,5 @@
-package quadlet
+// Package images pulls, builds, copies and removes the images of Podman on one machine.
+package images
 
 import (
 	"cmp"
@@ -18,11 +19,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// imageStore finds, pulls and removes the images of Podman.
+// Store finds, pulls and removes the images of Podman.
 //
 // It holds each image with a tag of its own, because Podman prunes an image whose tag has moved on. The
 // tags are also its only record of what it has pulled:
@@ -30,7 +32,7 @@ import (
 //	REPOSITORY:strake-ID       the image was there before
 //	REPOSITORY:strake-ID-TAG   it was pulled by this tag, or with "_" by its digest
 //	localhost/strake/NAME:ID   it comes from a build, an archive or a peer
-type imageStore struct {
+type Store struct {
 	dir   string // for the files with logins
 	peers *peers // may be nil
 
@@ -48,10 +50,10 @@ type imageStore struct {
 	imageFinder
 }
 
-// newImageStore returns a Store that keeps its files with logins in dir. It removes the temporary files of an earlier
+// New returns a Store that keeps its files with logins in dir. It removes the temporary files of an earlier
 // Store with that dir.
-func newImageStore(dir string) *imageStore {
-	s := &imageStore{dir: dir, buildTurn: make(chan struct{}, 1), sends: make(chan struct{}, maxSends)}
+func New(dir string) *Store {
+	s := &Store{dir: dir, buildTurn: make(chan struct{}, 1), sends: make(chan struct{}, maxSends)}
 	_ = os.RemoveAll(s.tempRoot()) // a broken disk of Podman must not keep plain units from running
 	return s
 }
@@ -59,48 +61,48 @@ func newImageStore(dir string) *imageStore {
 // UsePeers lets the Store copy the images that the machine lacks. Call it before all other methods. Without it, an own
 // image runs only on the machine that has it. urls returns where the other machines serve [Store.ServeImage]. The client
 // must have no time limit.
-func (s *imageStore) UsePeers(urls func(context.Context) ([]string, error), client *http.Client) {
+func (s *Store) UsePeers(urls func(context.Context) ([]string, error), client *http.Client) {
 	s.peers = &peers{URLs: urls, Client: client}
 }
 
-// runningImage is the image of a running container.
-type runningImage struct{ Name, ID string }
+// Running is the image of a running container.
+type Running struct{ Name, ID string }
 
 const byDigest = "_"
 
 var holdTag = regexp.MustCompile(`^(.+):strake-[0-9a-f]{12}(?:-(.+))?$`)
 
-// storedImage has the fields of "podman image inspect" and "podman images" that imageStore needs.
-type storedImage struct {
+// Stored has the fields of "podman image inspect" and "podman images" that Store needs.
+type Stored struct {
 	ID, Digest, User             string
 	RepoTags, RepoDigests, Names []string
 	Containers                   int
 	Architecture, ManifestType   string
 	RootFS                       struct{ Layers []string }
 	Config                       struct{ Volumes map[string]struct{} }
-	HealthCheck                  *imageCheck
+	HealthCheck                  *Check
 }
 
-func (i storedImage) layers() (ids []string) {
+func (i Stored) layers() (ids []string) {
 	for _, digest := range i.RootFS.Layers {
 		ids = append(ids, strings.TrimPrefix(digest, "sha256:"))
 	}
 	return ids
 }
 
-// isLocal reports whether the files say that no registry has an image.
-func isLocal(use podman.ImageUse) bool {
+// IsLocal reports whether the files say that no registry has an image.
+func IsLocal(use podman.ImageUse) bool {
 	return use.Policy == "never" || strings.HasPrefix(use.Name, "localhost/")
 }
 
-// get returns the image for a name, from the first of these that applies:
+// Get returns the image for a name, from the first of these that applies:
 //
 //  1. An own image must be there, or comes from a peer.
 //  2. A local image is only looked for.
 //  3. A running container keeps its image.
 //  4. The image of o.Images must be there, comes from a peer, or is pulled.
 //  5. The name means what it would mean for "podman run".
-func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.SupplyOptions, running []runningImage) (unit.Image, error) {
+func (s *Store) Get(ctx context.Context, use podman.ImageUse, o unit.SupplyOptions, running []Running) (unit.Image, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	want, isPinned := o.Images[use.Name]
@@ -109,19 +111,19 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 		return want, nil
 	case want.IsOwn():
 		return s.getOwn(ctx, use.Name, want)
-	case isLocal(use) || isPinned && want.IsLocal():
+	case IsLocal(use) || isPinned && want.IsLocal():
 		return unit.Image{}, s.checkLocal(ctx, use.Name)
 	}
 	name, repository := use.Name, ""
-	i := slices.IndexFunc(running, func(c runningImage) bool { return shortImageName(c.Name) == shortImageName(name) })
+	i := slices.IndexFunc(running, func(c Running) bool { return shortImageName(c.Name) == shortImageName(name) })
 	isRunning := i >= 0
 	if isRunning {
 		name, use.Policy = running[i].ID, "missing"
-		repository, _ = splitImageName(running[i].Name)
+		repository, _ = SplitName(running[i].Name)
 	} else if isPinned && !o.Pull {
 		return s.getPinned(ctx, use, want, o)
 	}
-	found, err := s.find(ctx, name)
+	found, err := s.Find(ctx, name)
 	if err != nil {
 		return unit.Image{}, err
 	}
@@ -145,8 +147,8 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 	return s.hold(ctx, found, repository, "")
 }
 
-func (s *imageStore) checkLocal(ctx context.Context, name string) error {
-	found, err := s.find(ctx, name)
+func (s *Store) checkLocal(ctx context.Context, name string) error {
+	found, err := s.Find(ctx, name)
 	switch {
 	case err != nil:
 		return err
@@ -162,15 +164,15 @@ var notInStore = regexp.MustCompile(`image not known|no such image`)
 
 // getPinned looks on the machine, then on its peers, and then in the registry. Any digest may belong to another
 // architecture, so it checks each result.
-func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want unit.Image, o unit.SupplyOptions) (unit.Image, error) {
+func (s *Store) getPinned(ctx context.Context, use podman.ImageUse, want unit.Image, o unit.SupplyOptions) (unit.Image, error) {
 	id := cmp.Or(want.IDs[runtime.GOARCH], want.ID)
 	var digests []string
 	for _, digest := range want.Digests {
 		digests = append(digests, want.Repository+"@"+digest)
 	}
-	var foreign storedImage
+	var foreign Stored
 	for _, name := range append([]string{id}, digests...) {
-		found, err := s.find(ctx, name)
+		found, err := s.Find(ctx, name)
 		switch {
 		case err != nil:
 			return unit.Image{}, err
@@ -192,7 +194,7 @@ func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want un
 		return image, nil
 	}
 	if err == nil {
-		foreign, err = s.find(ctx, image.ID)
+		foreign, err = s.Find(ctx, image.ID)
 	}
 	switch lack, isLack := errors.AsType[*unit.LackError](err); {
 	case foreign.ID != "" && canRun(foreign.Architecture):
@@ -207,7 +209,7 @@ func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want un
 
 // pullPinned tries the tag after the digests, because an image that was built here and then pushed has
 // another digest in the registry. It returns an image for another architecture only if there is no other.
-func (s *imageStore) pullPinned(ctx context.Context, use podman.ImageUse, want unit.Image, digests []string, o unit.SupplyOptions) (foreign unit.Image, err error) {
+func (s *Store) pullPinned(ctx context.Context, use podman.ImageUse, want unit.Image, digests []string, o unit.SupplyOptions) (foreign unit.Image, err error) {
 	isUseful := func(image unit.Image) bool { return image.Same(want) && isNative(architectureOf(image)) }
 	for _, name := range append(digests, use.Name) {
 		if name == use.Name && foreign.ID != "" {
@@ -228,7 +230,7 @@ func (s *imageStore) pullPinned(ctx context.Context, use podman.ImageUse, want u
 	if foreign.ID != "" {
 		return foreign, nil
 	}
-	if own, _ := inspectImage(ctx, use.Name); err != nil && !want.Pulled && own.ID != "" {
+	if own, _ := Inspect(ctx, use.Name); err != nil && !want.Pulled && own.ID != "" {
 		return unit.Image{}, nil // each machine has built its own under the name of a registry
 	}
 	reason := fmt.Sprintf("the registry does not have %s, and the tag has moved on: see fleetctl apply --pull", want)
@@ -236,7 +238,7 @@ func (s *imageStore) pullPinned(ctx context.Context, use podman.ImageUse, want u
 }
 
 // holdPinned is hold for an image that may have come from a peer.
-func (s *imageStore) holdPinned(ctx context.Context, found storedImage, want unit.Image) (unit.Image, error) {
+func (s *Store) holdPinned(ctx context.Context, found Stored, want unit.Image) (unit.Image, error) {
 	isPulled := slices.ContainsFunc(want.Digests, func(digest string) bool { return slices.Contains(found.RepoDigests, want.Repository+"@"+digest) })
 	if isPulled || !slices.ContainsFunc(found.RepoTags, isCopyTag) {
 		return s.hold(ctx, found, want.Repository, "")
@@ -252,7 +254,7 @@ func copyOf(want unit.Image, id, architecture string) unit.Image {
 func isCopyTag(name string) bool { return strings.HasPrefix(name, "localhost/strake/") }
 
 // hold gives an image its tag. pulledBy is empty unless the image is new.
-func (s *imageStore) hold(ctx context.Context, found storedImage, repository, pulledBy string) (unit.Image, error) {
+func (s *Store) hold(ctx context.Context, found Stored, repository, pulledBy string) (unit.Image, error) {
 	s.unneeded.Delete(found.ID)
 	image := unit.Image{Repository: repository, ID: found.ID}
 	if found.Architecture != "" {
@@ -271,24 +273,24 @@ func (s *imageStore) hold(ctx context.Context, found storedImage, repository, pu
 	if pulledBy != "" {
 		tag += fmt.Sprintf("-%.100s", pulledBy)
 	}
-	if _, err := command.Output(ctx, podmanTimeout, "podman", "tag", found.ID, tag); err != nil {
+	if _, err := command.Output(ctx, podmanhost.Timeout, "podman", "tag", found.ID, tag); err != nil {
 		return image, fmt.Errorf("tag %s: %w", tag, err)
 	}
 	return image, nil
 }
 
-// keep removes the names that the store has given to the other images. Podman removes an image with its last name.
-func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
+// Keep removes the names that the store has given to the other images. Podman removes an image with its last name.
+func (s *Store) Keep(ctx context.Context, needed []unit.Image) error {
 	if !s.mu.TryLock() { // a pull may take long
 		return nil
 	}
 	defer s.mu.Unlock()
-	state := fmt.Sprint(slices.SortedFunc(slices.Values(needed), func(a, b unit.Image) int { return cmp.Compare(a.ID, b.ID) }), podmanFiles())
+	state := fmt.Sprint(slices.SortedFunc(slices.Values(needed), func(a, b unit.Image) int { return cmp.Compare(a.ID, b.ID) }), podmanhost.Files())
 	if state == s.kept {
 		return nil
 	}
-	var all []storedImage
-	out, err := command.Output(ctx, podmanTimeout, "podman", "images", "--format=json")
+	var all []Stored
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "images", "--format=json")
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
@@ -314,22 +316,22 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 		s.fresh.Delete(i.ID)
 		if _, again := s.unneeded.LoadOrStore(i.ID, true); again {
 			s.unneeded.Delete(i.ID)
-			_, failed := command.Output(ctx, podmanTimeout, append([]string{"podman", "rmi", "--"}, names...)...)
+			_, failed := command.Output(ctx, podmanhost.Timeout, append([]string{"podman", "rmi", "--"}, names...)...)
 			err = errors.Join(err, failed)
 		}
 	}
 	return err
 }
 
-func (i storedImage) is(image unit.Image) bool {
+func (i Stored) is(image unit.Image) bool {
 	if image.IsOwn() { // a machine may keep it for others
 		return slices.Contains(slices.Collect(maps.Values(image.IDs)), i.ID)
 	}
 	return i.ID == image.ID || i.ID == image.IDs[runtime.GOARCH] || slices.ContainsFunc(image.Digests, func(digest string) bool { return slices.Contains(i.RepoDigests, image.Repository+"@"+digest) })
 }
 
-// ownNames returns the names of an image that come from imageStore.
-func (i storedImage) ownNames() (names []string) {
+// ownNames returns the names of an image that come from Store.
+func (i Stored) ownNames() (names []string) {
 	for _, hold := range i.Names {
 		if isCopyTag(hold) {
 			names = append(names, hold)
@@ -344,32 +346,32 @@ func (i storedImage) ownNames() (names []string) {
 	return names
 }
 
-// inspectImage returns the zero value if the machine lacks the image.
-func inspectImage(ctx context.Context, name string) (storedImage, error) {
-	var all []storedImage
-	out, err := command.Output(ctx, podmanTimeout, "podman", "image", "inspect", "--", name)
+// Inspect returns the zero value if the machine lacks the image.
+func Inspect(ctx context.Context, name string) (Stored, error) {
+	var all []Stored
+	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "image", "inspect", "--", name)
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
 	if err != nil && !notInStore.MatchString(err.Error()) {
-		return storedImage{}, fmt.Errorf("inspect image %s: %w", name, err)
+		return Stored{}, fmt.Errorf("inspect image %s: %w", name, err)
 	}
 	if len(all) == 0 {
-		return storedImage{}, nil
+		return Stored{}, nil
 	}
 	return all[0], nil
 }
 
 // repository returns the repository of the image that fits a name best. Podman completes a short name, and
 // prefers localhost.
-func (i storedImage) repository(name string) (best string) {
-	want, _ := splitImageName(name)
+func (i Stored) repository(name string) (best string) {
+	want, _ := SplitName(name)
 	least := 5
 	for _, other := range slices.Concat(i.RepoTags, i.RepoDigests) {
 		if isCopyTag(other) {
 			continue
 		}
-		r, _ := splitImageName(other)
+		r, _ := SplitName(other)
 		if rank := slices.Index([]bool{r == want, r == "localhost/"+want, strings.HasSuffix(r, "/"+want), path.Base(r) == path.Base(want), true}, true); rank < least {
 			best, least = r, rank
 		}
@@ -377,8 +379,8 @@ func (i storedImage) repository(name string) (best string) {
 	return best
 }
 
-// splitImageName returns the tag byDigest for a name with a digest.
-func splitImageName(name string) (repository, tag string) {
+// SplitName returns the tag byDigest for a name with a digest.
+func SplitName(name string) (repository, tag string) {
 	repository, _, hasDigest := strings.Cut(name, "@")
 	tag = "latest"
 	if i := strings.LastIndexAny(repository, ":/"); i >= 0 && repository[i] == ':' {
@@ -392,6 +394,6 @@ func splitImageName(name string) (repository, tag string) {
 
 // shortImageName returns what the name in a file and the full name of a container's image have in common.
 func shortImageName(name string) string {
-	repository, tag := splitImageName(name)
+	repository, tag := SplitName(name)
 	return path.Base(repository) + ":" + tag
 }

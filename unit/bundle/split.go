@@ -1,4 +1,4 @@
-package quadlet
+package bundle
 
 import (
 	"errors"
@@ -9,8 +9,9 @@ import (
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 )
 
 // Split unpacks a .quadlets file: several Quadlet files, separated by "---" lines. Each part names
@@ -30,7 +31,7 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 		}
 		parts[s.Name], errs[s.Name] = s.text, s.err
 	}
-	return layers{splitFile{mapFS(parts), errs}, dir}, nil
+	return layers{splitFile{bundlefile.MapFS(parts), errs}, dir}, nil
 }
 
 // splitFile has the parts of a .quadlets file.
@@ -83,14 +84,6 @@ func partName(part string) (name, suffix string) {
 		}
 	}
 	return name, suffix
-}
-
-func mapFS(files map[string]string) fstest.MapFS {
-	dir := fstest.MapFS{}
-	for name, text := range files {
-		dir[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644}
-	}
-	return dir
 }
 
 // layers overlays two file systems. A file in the first hides the file of that name in the second.

@@ -1,4 +1,4 @@
-package quadlet
+package bundle
 
 import (
 	"errors"
@@ -11,9 +11,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
-
 
 // index finds unit files and drop-ins by name. As for Podman, their directory does not matter.
 type index struct {
@@ -108,9 +108,9 @@ func (x *index) dropInsOf(name string) (all []*source) {
 func (x *index) part(s *source) podman.Part {
 	p, ok := x.parts[s]
 	if !ok {
-		p = podman.Part{Name: s.Name, Options: toPodman(x.read(s).File)}
+		p = podman.Part{Name: s.Name, Options: bundlefile.ToPodman(x.read(s).File)}
 		for _, d := range x.dropInsOf(s.Name) {
-			p.Options = append(p.Options, toPodman(d.File)...)
+			p.Options = append(p.Options, bundlefile.ToPodman(d.File)...)
 		}
 		x.parts[s] = p
 	}
@@ -151,27 +151,4 @@ func Units(dir fs.FS) ([]string, error) {
 		return nil, err
 	}
 	return units, nil
-}
-
-func toPodman(f *unit.File) (options []podman.Option) {
-	for _, o := range f.Options() {
-		options = append(options, podman.Option(o))
-	}
-	return options
-}
-
-func fromPodman(options []podman.Option) (*unit.File, error) {
-	converted := make([]unit.Option, len(options))
-	for i, o := range options {
-		converted[i] = unit.Option(o)
-	}
-	return unit.NewFile(converted)
-}
-
-// openBundle merges the drop-ins of a stored unit.
-func openBundle(name string, main *unit.File, files map[string]string) podman.Bundle {
-	return podman.NewBundle(name, toPodman(main), files, func(text string) []podman.Option {
-		f, _, _ := unit.Read(name, []byte(text)) // Bundle has refused invalid files
-		return toPodman(f)
-	})
 }
