@@ -25,6 +25,9 @@ var markNamespaces = []string{"trusted", "user"}
 // diskTimeout limits the wait for the disk of a volume.
 const diskTimeout = 20 * time.Second
 
+// Only Linux has marks and guards.
+var _ unit.Containers = (*Runner)(nil)
+
 // VolumeMark implements [unit.Containers].
 func (r *Runner) VolumeMark(ctx context.Context, v unit.Volume) (string, error) {
 	return r.withFolder(ctx, v, "", func(dir *os.File, suffix string) (string, error) {

@@ -123,7 +123,6 @@ var _ interface {
 	unit.Runner
 	unit.Preparer
 	unit.DependencyLister
-	unit.Containers
 	unit.FactFinder
 } = (*Runner)(nil)
 
