@@ -16,7 +16,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/kv/cluster"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -53,7 +52,7 @@ func (statusCmd) Run(ctx context.Context, c *node.Client) error {
 }
 
 // printApplications prints a row for each application, and below them the reasons.
-func printApplications(all []api.Application) {
+func printApplications(all []record.Application) {
 	if len(all) == 0 {
 		return
 	}

@@ -6,15 +6,15 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 // Applications tells for each application whether it works, its URLs, whether it would survive its machine, and the
 // age of its backup. It is empty if the store does not answer. It plans the loss of each machine, and must not run
 // beside another use of the Layout in Fleet.
-func (s Status) Applications() []api.Application {
+func (s Status) Applications() []record.Application {
 	v := applications.View{Overview: s.Fleet, Volumes: s.volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
 	for _, m := range s.Store.Members {
 		if !m.Learner {

@@ -24,7 +24,7 @@ const (
 
 // applicationRow is an application with all that its row shows, folded or not.
 type applicationRow struct {
-	api.Application
+	record.Application
 	Title, Path              string
 	Links                    []link
 	Works, Survives, Backups cell
@@ -54,7 +54,7 @@ func applicationPath(name string) string {
 }
 
 // judgeApplications is the default of Status.Applications.
-func (s *snapshot) judgeApplications() []api.Application {
+func (s *snapshot) judgeApplications() []record.Application {
 	v := applications.View{Overview: s.Overview, Volumes: s.volumes, Findings: s.Findings}
 	for _, m := range s.Machines {
 		if m.Down {
@@ -65,8 +65,8 @@ func (s *snapshot) judgeApplications() []api.Application {
 }
 
 // application returns the application for a segment of a path, or nil.
-func (s *snapshot) application(segment string) *api.Application {
-	i := slices.IndexFunc(s.Applications, func(a api.Application) bool { return cmp.Or(a.Name, noApplication) == segment })
+func (s *snapshot) application(segment string) *record.Application {
+	i := slices.IndexFunc(s.Applications, func(a record.Application) bool { return cmp.Or(a.Name, noApplication) == segment })
 	if i < 0 {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (s *snapshot) application(segment string) *api.Application {
 }
 
 // unitsOf returns the units of an application that the overview has.
-func (s *snapshot) unitsOf(a api.Application) (all []record.UnitSummary) {
+func (s *snapshot) unitsOf(a record.Application) (all []record.UnitSummary) {
 	for _, name := range a.Units {
 		if u := s.unit(name); u != nil {
 			all = append(all, *u)
@@ -94,12 +94,12 @@ func (s *snapshot) applicationRows(loggedIn bool) (rows []applicationRow, others
 	return rows, others
 }
 
-func isServiceOf(a api.Application, s Service) bool {
+func isServiceOf(a record.Application, s Service) bool {
 	hasSite := slices.ContainsFunc(a.Sites, func(f unit.Frontend) bool { return f.String() == s.Frontend })
 	return hasSite && slices.ContainsFunc(a.Units, func(name string) bool { return unit.Name(name).Prefix() == s.Owner })
 }
 
-func (s *snapshot) applicationRow(a api.Application, loggedIn bool) applicationRow {
+func (s *snapshot) applicationRow(a record.Application, loggedIn bool) applicationRow {
 	row := applicationRow{
 		Application: a,
 		Title:       cmp.Or(a.Name, noApplicationTitle),
@@ -154,8 +154,8 @@ func count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func healthCell(h api.Health) cell {
-	tones := map[api.HealthState]tone{api.HealthYes: good, api.HealthStopped: idle, api.HealthUnknown: unsure, api.HealthNo: bad}
+func healthCell(h record.Health) cell {
+	tones := map[record.HealthState]tone{record.HealthYes: good, record.HealthStopped: idle, record.HealthUnknown: unsure, record.HealthNo: bad}
 	c := cell{Tone: cmp.Or(tones[h.State], busy), Text: string(h.State)}
 	if cause := h.Describe(); cause != "" {
 		c.Notes = []string{cause}
@@ -163,8 +163,8 @@ func healthCell(h api.Health) cell {
 	return c
 }
 
-func survivalCell(s api.Survival, loggedIn bool) cell {
-	tones := map[api.Outcome]tone{"": idle, api.SurvivesYes: good, api.SurvivesUnknown: unsure, api.SurvivesNo: bad}
+func survivalCell(s record.Survival, loggedIn bool) cell {
+	tones := map[record.Outcome]tone{"": idle, record.SurvivesYes: good, record.SurvivesUnknown: unsure, record.SurvivesNo: bad}
 	c := cell{Tone: cmp.Or(tones[s.Outcome], busy), Text: s.String()}
 	for _, caveat := range s.Caveats {
 		if !loggedIn && caveat.Detail != "" {
@@ -175,7 +175,7 @@ func survivalCell(s api.Survival, loggedIn bool) cell {
 	return c
 }
 
-func backupCell(b api.BackupAge) cell {
+func backupCell(b record.BackupAge) cell {
 	c := cell{Tone: good, Text: b.Describe(time.Now())}
 	switch {
 	case b.Volumes == 0:
@@ -207,7 +207,7 @@ type imageRow struct {
 	Digests, Units []string
 }
 
-func (s *snapshot) applicationView(a api.Application, role api.Role, hasJournal bool) applicationView {
+func (s *snapshot) applicationView(a record.Application, role api.Role, hasJournal bool) applicationView {
 	loggedIn := role != ""
 	units := s.unitsOf(a)
 	v := applicationView{
@@ -269,7 +269,7 @@ func digestsOf(u record.UnitSummary, image string) (all []string) {
 	return all
 }
 
-func (s *snapshot) requestsOf(a api.Application) *requestPlot {
+func (s *snapshot) requestsOf(a record.Application) *requestPlot {
 	sum := usage.Requests{}.Add(usage.Requests{Last: time.Now().Truncate(time.Minute)})
 	hasHost := false
 	for _, site := range a.Sites {

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -27,7 +26,7 @@ type Status struct {
 	Services []Service
 	// Applications has the rows of the first table. Default: what follows from the other fields, which do not
 	// tell whether the store survives a machine.
-	Applications []api.Application
+	Applications []record.Application
 }
 
 // Service is a frontend: an address with a port, a port of all machines, or a name for HTTPS.

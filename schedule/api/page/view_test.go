@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/memory"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -234,11 +233,11 @@ func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
 		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
-		s.Applications = []api.Application{{
+		s.Applications = []record.Application{{
 			Name:     "a/<b>",
 			Units:    []string{"web.service"},
 			URLs:     []string{"https://shop.example.com", "https://*.example.com"},
-			Survival: api.Survival{Outcome: api.SurvivesNo, Caveats: []api.Caveat{{Text: "no place", Detail: "hunter2"}}},
+			Survival: record.Survival{Outcome: record.SurvivesNo, Caveats: []record.Caveat{{Text: "no place", Detail: "hunter2"}}},
 		}}
 		return s
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
@@ -39,7 +38,7 @@ type Voter struct {
 
 // Judge returns a row for each application. The result is sorted by name, but the row without a name is last.
 // It does no I/O, reads no clock, and uses the Layout of the overview.
-func (v View) Judge() []api.Application {
+func (v View) Judge() []record.Application {
 	if v.Overview.Layout == nil {
 		return nil
 	}
@@ -61,9 +60,9 @@ func (v View) Judge() []api.Application {
 	}
 
 	j := newJudge(v)
-	var all []api.Application
+	var all []record.Application
 	for _, name := range names {
-		a := api.Application{Name: name, Volumes: volumes[name]}
+		a := record.Application{Name: name, Volumes: volumes[name]}
 		for _, u := range members[name] {
 			a.Units = append(a.Units, u.Name)
 			for _, r := range u.Options.Routes {
@@ -87,9 +86,9 @@ func (v View) Judge() []api.Application {
 }
 
 // isQuietProxy reports whether a row would have nothing but the proxy of the cluster, without a fault.
-func (j *judge) isQuietProxy(a api.Application) bool {
+func (j *judge) isQuietProxy(a record.Application) bool {
 	hasOnlyProxy := a.Name == "" && len(a.Volumes) == 0 && slices.Equal(a.Units, []string{j.proxy.Name})
-	isWell := a.Health.State == api.HealthYes || a.Health.State == api.HealthUpdating
+	isWell := a.Health.State == record.HealthYes || a.Health.State == record.HealthUpdating
 	return hasOnlyProxy && isWell
 }
 
@@ -206,7 +205,7 @@ func (j *judge) machine(id string) record.Machine {
 }
 
 // entrancesOf returns the frontends that the clients of an application pass.
-func (j *judge) entrancesOf(a api.Application) []unit.Frontend {
+func (j *judge) entrancesOf(a record.Application) []unit.Frontend {
 	all := slices.Clone(a.Sites)
 	if slices.ContainsFunc(a.Sites, hasHost) {
 		for _, r := range j.proxy.Options.Routes {
@@ -229,7 +228,7 @@ func hampersProxy(f record.Finding) bool {
 	return isFirewall || code.Of(f.Code).HampersProxy
 }
 
-func (j *judge) findingsOf(a api.Application) (all []record.Finding) {
+func (j *judge) findingsOf(a record.Application) (all []record.Finding) {
 	subjects := map[string]bool{}
 	for _, name := range a.Units {
 		subjects[name] = true
@@ -259,8 +258,8 @@ func (j *judge) findingsOf(a api.Application) (all []record.Finding) {
 	return all
 }
 
-func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Health {
-	h := api.Health{State: api.HealthStopped}
+func (j *judge) healthOf(a record.Application, units []record.UnitSummary) record.Health {
+	h := record.Health{State: record.HealthStopped}
 	if !slices.ContainsFunc(units, func(u record.UnitSummary) bool { return !isStopped(u) }) {
 		return h
 	}
@@ -269,10 +268,10 @@ func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Heal
 		worsen(&h, j.healthOfUnit(u, isChanging))
 	}
 	if slices.ContainsFunc(a.Sites, hasHost) && j.proxy.Name != "" && j.working[j.proxy.Name] == nil {
-		worsen(&h, api.Health{State: api.HealthNo, Subject: j.proxy.Name, Verdict: j.proxy.Verdict.Kind})
+		worsen(&h, record.Health{State: record.HealthNo, Subject: j.proxy.Name, Verdict: j.proxy.Verdict.Kind})
 	}
 	// The lack of a backend follows from a unit, so the unit decides what it means.
-	isExplained := h.State == api.HealthStarting || h.State == api.HealthUpdating || h.State == api.HealthUnknown
+	isExplained := h.State == record.HealthStarting || h.State == record.HealthUpdating || h.State == record.HealthUnknown
 	entrances := j.entrancesOf(a)
 	for _, f := range a.Findings {
 		isSite := isAboutSite(f, entrances)
@@ -280,44 +279,44 @@ func (j *judge) healthOf(a api.Application, units []record.UnitSummary) api.Heal
 		case !f.Problem:
 		case f.Code == code.ServiceNoBackend && isExplained:
 		case hampersProxy(f):
-			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Machine, Code: f.Code})
+			worsen(&h, record.Health{State: record.HealthPartly, Subject: f.Machine, Code: f.Code})
 		case isSite && f.Machine == "" && !code.Of(f.Code).IsAboutCertificate:
-			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
+			worsen(&h, record.Health{State: record.HealthNo, Subject: f.Subject, Code: f.Code})
 		case isSite:
-			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
+			worsen(&h, record.Health{State: record.HealthPartly, Subject: f.Subject, Code: f.Code})
 		case slices.ContainsFunc(units, func(u record.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
-			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
+			worsen(&h, record.Health{State: record.HealthPartly, Subject: f.Subject, Code: f.Code})
 		}
 	}
 	return h
 }
 
 // worsen sets h to the other health if that is worse.
-func worsen(h *api.Health, other api.Health) {
-	order := []api.HealthState{api.HealthStopped, api.HealthYes, api.HealthUpdating, api.HealthStarting, api.HealthPartly, api.HealthUnknown, api.HealthNo}
+func worsen(h *record.Health, other record.Health) {
+	order := []record.HealthState{record.HealthStopped, record.HealthYes, record.HealthUpdating, record.HealthStarting, record.HealthPartly, record.HealthUnknown, record.HealthNo}
 	if slices.Index(order, other.State) > slices.Index(order, h.State) {
 		*h = other
 	}
 }
 
-func (j *judge) healthOfUnit(u record.UnitSummary, isChanging bool) api.Health {
-	h := api.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
+func (j *judge) healthOfUnit(u record.UnitSummary, isChanging bool) record.Health {
+	h := record.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
 	hasSubstitute := j.working[familyOf(u)] != nil
 	switch {
 	case isStopped(u) && !hasSubstitute && j.isNeeded(u):
-		h.State = api.HealthPartly
+		h.State = record.HealthPartly
 	case isChanging, u.Verdict.OK && u.RollingOut():
-		return api.Health{State: api.HealthUpdating, Subject: u.Name}
+		return record.Health{State: record.HealthUpdating, Subject: u.Name}
 	case u.Verdict.OK:
-		return api.Health{State: api.HealthYes}
+		return record.Health{State: record.HealthYes}
 	case u.Verdict.Kind == record.Starting:
-		h.State = api.HealthStarting
+		h.State = record.HealthStarting
 	case hasSubstitute || u.Profile.Job:
-		h.State = api.HealthPartly
+		h.State = record.HealthPartly
 	case u.Verdict.Kind == record.Unknown:
-		h.State = api.HealthUnknown
+		h.State = record.HealthUnknown
 	default:
-		h.State = api.HealthNo
+		h.State = record.HealthNo
 	}
 	return h
 }
@@ -330,8 +329,8 @@ func (j *judge) isNeeded(u record.UnitSummary) bool {
 	})
 }
 
-func (j *judge) backupOf(a api.Application) api.BackupAge {
-	b := api.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository.IsOn()}
+func (j *judge) backupOf(a record.Application) record.BackupAge {
+	b := record.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository.IsOn()}
 	for _, v := range a.Volumes {
 		isBinding := slices.ContainsFunc(v.Users, func(u record.VolumeUser) bool { return !u.Free })
 		if !isBinding { // a global unit or Pin=no does without it

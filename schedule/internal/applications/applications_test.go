@@ -100,7 +100,7 @@ func (e *estate) turnBackupsOn() {
 	e.check(e.reg.UpdateRepository(e.Context(), func(r *record.Repository) { *r = record.Repository{Address: "/backup", KeyFetched: true} }))
 }
 
-func (e *estate) rows() []api.Application {
+func (e *estate) rows() []record.Application {
 	var errs [2]error
 	e.view.Overview, errs[0] = e.reg.Overview(e.Context())
 	e.view.Volumes, errs[1] = e.reg.Volumes(e.Context())
@@ -273,7 +273,7 @@ func TestTheReplicasOfAComposeServiceStandInForEachOther(t *testing.T) {
 			e.run("shop", name, "[X-Compose]\nProject=shop\nService=web", "m1")
 		}
 		e.publish(failed, "failed")
-		if got := e.rows()[0].Health.State; got != api.HealthPartly {
+		if got := e.rows()[0].Health.State; got != record.HealthPartly {
 			t.Errorf("without %s: got %s, want partly", failed, got)
 		}
 	}
@@ -284,11 +284,11 @@ func TestAStoppedDependencyMakesAnApplicationWorkPartly(t *testing.T) {
 	e.run("shop", "db.container", "", "m1")
 	e.run("shop", "web.container", "", "m1")
 	e.check(e.reg.SetDesiredState(t.Context(), "db.container", record.Inactive))
-	if got := e.rows()[0].Health.State; got != api.HealthYes {
+	if got := e.rows()[0].Health.State; got != record.HealthYes {
 		t.Errorf("without a dependency: got %s, want yes", got)
 	}
 	e.view.Overview.Units[1].Profile.Compose.DependsOn = []unit.Dependency{{Unit: "db.container"}}
-	if got := e.view.Judge()[0].Health; got.State != api.HealthPartly || got.Describe() != "db.container: stopped" {
+	if got := e.view.Judge()[0].Health; got.State != record.HealthPartly || got.Describe() != "db.container: stopped" {
 		t.Errorf("got %+v, want partly because of db.container", got)
 	}
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/groupname"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
@@ -51,31 +50,31 @@ const (
 
 // caveatKinds has the meaning of each kind. The arguments of its text are Machine, Target, Subject and Time.
 var caveatKinds = map[caveatKind]struct {
-	outcome   api.Outcome
+	outcome   record.Outcome
 	losesData bool
 	text      string
 }{
-	caveatOneMachine:    {api.SurvivesNo, false, "just one machine is in reach"},
-	caveatNoMachine:     {api.SurvivesNo, false, "%[3]s is on no machine in reach"},
-	caveatOnlyMember:    {api.SurvivesNo, false, "%[1]s has the only healthy member of the store"},
-	caveatBound:         {api.SurvivesNo, false, "%[3]s cannot leave %[1]s"},
-	caveatNoFailover:    {api.SurvivesNo, true, "volume %[3]s could not leave %[1]s"},
-	caveatNoPlace:       {api.SurvivesNo, false, "%[3]s would find no place without %[1]s"},
-	caveatOneEntrance:   {api.SurvivesNo, false, "%[3]s depends on a single machine"},
-	caveatDataLeft:      {api.SurvivesWithoutData, true, "%[3]s would leave its data on %[1]s"},
-	caveatRestore:       {api.SurvivesFromBackup, true, "without %[1]s, volume %[3]s has only its backup from %[4]s"},
-	caveatQuorum:        {api.SurvivesByCommand, false, "without %[1]s, the store would lose its quorum"},
-	caveatOldCopy:       {api.SurvivesByCommand, true, "the copy of volume %[3]s on %[2]s lacks the writes after %[4]s"},
-	caveatManual:        {api.SurvivesByCommand, true, "%[2]s has a current copy of volume %[3]s, but no unit has Failover="},
-	caveatUnconfirmed:   {api.SurvivesUnknown, false, "%[2]s has not confirmed the images and paths of %[3]s"},
-	caveatPlainService:  {api.SurvivesUnknown, false, "%[2]s would take %[3]s, but nothing has checked its program there"},
-	caveatFailingOver:   {api.SurvivesUnknown, true, "%[3]s has lost its machine, and waits for its automatic fail-over"},
-	caveatUnknownStore:  {api.SurvivesUnknown, false, "the members of the store are unknown"},
-	caveatTooManyLosses: {api.SurvivesUnknown, false, "the cluster is too large for a plan of each loss"},
-	caveatLastWrites:    {api.SurvivesYes, true, "%[2]s would go on with its copy of volume %[3]s, without the writes since the last snapshot"},
+	caveatOneMachine:    {record.SurvivesNo, false, "just one machine is in reach"},
+	caveatNoMachine:     {record.SurvivesNo, false, "%[3]s is on no machine in reach"},
+	caveatOnlyMember:    {record.SurvivesNo, false, "%[1]s has the only healthy member of the store"},
+	caveatBound:         {record.SurvivesNo, false, "%[3]s cannot leave %[1]s"},
+	caveatNoFailover:    {record.SurvivesNo, true, "volume %[3]s could not leave %[1]s"},
+	caveatNoPlace:       {record.SurvivesNo, false, "%[3]s would find no place without %[1]s"},
+	caveatOneEntrance:   {record.SurvivesNo, false, "%[3]s depends on a single machine"},
+	caveatDataLeft:      {record.SurvivesWithoutData, true, "%[3]s would leave its data on %[1]s"},
+	caveatRestore:       {record.SurvivesFromBackup, true, "without %[1]s, volume %[3]s has only its backup from %[4]s"},
+	caveatQuorum:        {record.SurvivesByCommand, false, "without %[1]s, the store would lose its quorum"},
+	caveatOldCopy:       {record.SurvivesByCommand, true, "the copy of volume %[3]s on %[2]s lacks the writes after %[4]s"},
+	caveatManual:        {record.SurvivesByCommand, true, "%[2]s has a current copy of volume %[3]s, but no unit has Failover="},
+	caveatUnconfirmed:   {record.SurvivesUnknown, false, "%[2]s has not confirmed the images and paths of %[3]s"},
+	caveatPlainService:  {record.SurvivesUnknown, false, "%[2]s would take %[3]s, but nothing has checked its program there"},
+	caveatFailingOver:   {record.SurvivesUnknown, true, "%[3]s has lost its machine, and waits for its automatic fail-over"},
+	caveatUnknownStore:  {record.SurvivesUnknown, false, "the members of the store are unknown"},
+	caveatTooManyLosses: {record.SurvivesUnknown, false, "the cluster is too large for a plan of each loss"},
+	caveatLastWrites:    {record.SurvivesYes, true, "%[2]s would go on with its copy of volume %[3]s, without the writes since the last snapshot"},
 }
 
-func (c caveat) describe() api.Caveat {
+func (c caveat) describe() record.Caveat {
 	kind := caveatKinds[c.Kind]
 	// An indexed verb keeps Sprintf from reporting unused arguments.
 	text := fmt.Sprintf(kind.text+"%.0[1]s", c.Machine, c.Target, c.Subject, c.Time.UTC().Format(time.DateTime+" UTC"))
@@ -83,7 +82,7 @@ func (c caveat) describe() api.Caveat {
 		text += ": " + c.Detail
 		c.Detail = ""
 	}
-	return api.Caveat{Outcome: kind.outcome, LosesData: kind.losesData, Time: c.Time, Text: text, Detail: c.Detail, Command: c.Command}
+	return record.Caveat{Outcome: kind.outcome, LosesData: kind.losesData, Time: c.Time, Text: text, Detail: c.Detail, Command: c.Command}
 }
 
 // maxPlanned limits the product of machines and units up to which each loss gets a plan.
@@ -98,11 +97,11 @@ const maxPlanned = 100_000
 //
 // An instance without data needs no new place if another instance works elsewhere. The sites need a second
 // proxy, and a second machine for each floating address.
-func (j *judge) survivalOf(a api.Application, units []record.UnitSummary) api.Survival {
-	if a.Health.State == api.HealthStopped {
-		return api.Survival{}
+func (j *judge) survivalOf(a record.Application, units []record.UnitSummary) record.Survival {
+	if a.Health.State == record.HealthStopped {
+		return record.Survival{}
 	}
-	s := api.Survival{Outcome: api.SurvivesYes}
+	s := record.Survival{Outcome: record.SurvivesYes}
 	seen := map[caveatKind]bool{}
 	for _, c := range j.caveatsOf(a, units) {
 		if !seen[c.Kind] {
@@ -110,15 +109,15 @@ func (j *judge) survivalOf(a api.Application, units []record.UnitSummary) api.Su
 			s.Caveats = append(s.Caveats, c.describe())
 		}
 	}
-	order := []api.Outcome{api.SurvivesNo, api.SurvivesWithoutData, api.SurvivesFromBackup, api.SurvivesByCommand, api.SurvivesUnknown, api.SurvivesYes}
-	slices.SortStableFunc(s.Caveats, func(a, b api.Caveat) int { return slices.Index(order, a.Outcome) - slices.Index(order, b.Outcome) })
+	order := []record.Outcome{record.SurvivesNo, record.SurvivesWithoutData, record.SurvivesFromBackup, record.SurvivesByCommand, record.SurvivesUnknown, record.SurvivesYes}
+	slices.SortStableFunc(s.Caveats, func(a, b record.Caveat) int { return slices.Index(order, a.Outcome) - slices.Index(order, b.Outcome) })
 	if len(s.Caveats) > 0 {
 		s.Outcome = s.Caveats[0].Outcome
 	}
 	return s
 }
 
-func (j *judge) caveatsOf(a api.Application, units []record.UnitSummary) (all []caveat) {
+func (j *judge) caveatsOf(a record.Application, units []record.UnitSummary) (all []caveat) {
 	if len(j.machinesWithout("")) < 2 {
 		return []caveat{{Kind: caveatOneMachine}}
 	}

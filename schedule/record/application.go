@@ -1,4 +1,4 @@
-package api
+package record
 
 import (
 	"cmp"
@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,12 +15,12 @@ type Application struct {
 	Name string
 	// Units has sorted names, without templates. It is empty if only the data of the application is left.
 	Units   []string
-	Volumes []record.Volume
+	Volumes []Volume
 	// Sites are the frontends of its units. URLs says where clients reach it, also at published ports.
 	Sites []unit.Frontend
 	URLs  []string
 	// Findings are those about its units, sites and volumes.
-	Findings []record.Finding
+	Findings []Finding
 
 	Health   Health
 	Survival Survival
@@ -33,9 +32,9 @@ type Health struct {
 	State HealthState
 	// Subject is the unit or the site that has decided the state, or "". Verdict is set for a unit.
 	Subject string
-	Verdict record.Kind
+	Verdict Kind
 	// Code is set if a finding has decided the state.
-	Code record.FindingCode
+	Code FindingCode
 }
 
 // HealthState is a Health in one word.
