@@ -15,7 +15,7 @@ import (
 // pageStatus returns the result of [Client.Status] in the form of the web page.
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
-	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
+	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet.Overview, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
 	result.Applications = s.Applications()
 	result.Findings = s.Findings()
 	for _, m := range s.Machines {

@@ -3,6 +3,8 @@ package record
 import (
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/stored"
 )
 
 // Overview tells an operator what runs in the cluster, and why a unit does not.
@@ -18,6 +20,9 @@ type Overview struct {
 	Names      Names
 	Groups     VolumeGroups
 	Repository Repository
+
+	// Stored is opaque. It has the details from which the page and the status explain the units.
+	Stored stored.Overview `json:"-"`
 }
 
 // Unit returns the unit with a name.

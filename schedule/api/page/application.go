@@ -55,7 +55,7 @@ func applicationPath(name string) string {
 
 // judgeApplications is the default of Status.Applications.
 func (s *snapshot) judgeApplications() []record.Application {
-	v := applications.View{Overview: s.Overview, Volumes: s.volumes, Findings: s.Findings}
+	v := applications.View{Overview: s.judged, Volumes: s.volumes, Findings: s.Findings}
 	for _, m := range s.Machines {
 		if m.Down {
 			v.Silent = append(v.Silent, m.ID)

@@ -153,7 +153,7 @@ func (s *snapshot) effectsOfStop(u *record.UnitSummary) []string {
 func (s *snapshot) effectsOfDrain(id string) []string {
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
-	layout := s.Overview.Layout
+	layout := s.judged.Layout
 	var withCopy, moving, staying []string
 	for _, g := range layout.Groups {
 		if m, err := layout.PlanGroupMove(g, record.MoveDrain, ""); err == nil && g.Copies > 1 {

@@ -46,7 +46,7 @@ type pointRow struct{ Text, Age, Obstacle, Command string }
 
 // pointRows returns the recovery points of each group that has one of the volumes, newest first.
 func (s *snapshot) pointRows(volumes []record.Volume) (all []pointRow) {
-	l := s.Overview.Layout
+	l := s.judged.Layout
 	seen := map[string]bool{}
 	for _, v := range volumes {
 		g := l.BackupsOf(v)

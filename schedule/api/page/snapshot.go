@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 )
@@ -26,6 +27,7 @@ const (
 // snapshot is one evaluation of the cluster. All viewers share it, so it is immutable.
 type snapshot struct {
 	Status
+	judged                status.Overview    // Status.Overview with its layout
 	usage                 map[string]fetched // by machine ID
 	requests              requestCounts
 	events                []record.Event
@@ -35,7 +37,7 @@ type snapshot struct {
 	expires time.Time
 	changes uint64 // evaluator.changes before the evaluation
 
-	layoutMu sync.Mutex // held while Overview.Layout is in use
+	layoutMu sync.Mutex // held while judged.Layout is in use
 	// content has the start page for each role, and for readers (""), rendered at the first call.
 	content map[api.Role]func() string
 }
@@ -104,6 +106,7 @@ func (e *evaluator) evaluate(ctx context.Context, last *snapshot) *snapshot {
 	asking, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	s.Status = e.cfg.Status(asking)
+	s.judged = status.Of(s.Overview)
 	s.addMachines()
 
 	ctx, cancel = context.WithTimeout(ctx, readTimeout)

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -20,7 +19,8 @@ type Status struct {
 	Machines []Machine
 	// StoreErr is set if the store does not answer. The fields below are then empty.
 	StoreErr error
-	Overview status.Overview
+	// Overview is a result of [registry.Registry.Overview].
+	Overview record.Overview
 	Reboots  []RebootGroup
 	Systems  []System
 	Services []Service
@@ -65,8 +65,9 @@ type RebootGroup struct {
 
 // registryStatus is the default of Config.Status.
 func (c Config) registryStatus(ctx context.Context) (s Status) {
-	var err error
-	if s.Overview, err = c.records().Overview(ctx); err == nil && c.Reboots != nil {
+	o, err := c.records().Overview(ctx)
+	s.Overview = o.Overview
+	if err == nil && c.Reboots != nil {
 		s.Reboots, err = c.Reboots(ctx)
 	}
 	var expected []record.Machine
@@ -81,7 +82,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 		return s
 	}
 
-	names := s.Overview.Layout.Names
+	names := o.Layout.Names
 	addDown := func(m record.Machine, isProblem bool) {
 		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
 			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})
@@ -103,7 +104,7 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	for _, m := range s.Overview.Machines {
 		s.Findings = append(s.Findings, m.Conditions.Findings(m.Name())...)
 	}
-	s.Findings = append(s.Findings, s.Overview.Findings()...)
+	s.Findings = append(s.Findings, o.Findings()...)
 	return s
 }
 

@@ -221,7 +221,7 @@ func (s *snapshot) cards(loggedIn bool) (all []card) {
 	defer s.layoutMu.Unlock()
 	units, reserved := map[string][]placedUnit{}, map[string]usage.Amounts{}
 	for _, u := range s.Overview.Units {
-		request := s.Overview.Layout.Schedulable(u.Name).Request
+		request := s.judged.Layout.Schedulable(u.Name).Request
 		for _, v := range u.Verdicts {
 			units[v.Machine] = append(units[v.Machine], s.placedUnit(u.Name, v))
 			r := reserved[v.Machine]
@@ -357,7 +357,7 @@ func (s *snapshot) volumeRows(volumes []record.Volume) (all []volumeRow) {
 				row.Users = append(row.Users, u.Unit)
 			}
 		}
-		if l := s.Overview.Layout; l != nil {
+		if l := s.judged.Layout; l != nil {
 			row.Safety = safetyOf(l, l.BackupsOf(v), s.MachineName)
 		}
 		all = append(all, row)
@@ -394,19 +394,19 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
-	e, err := schedule.Explain(s.Overview.Layout.Cluster(), name)
+	e, err := schedule.Explain(s.judged.Layout.Cluster(), name)
 	if err != nil {
 		return v, false
 	}
 	full := api.Explanation{Explanation: e}
-	full.AddLayout(s.Overview.Layout, u.Unit)
+	full.AddLayout(s.judged.Layout, u.Unit)
 	volumes := slices.DeleteFunc(slices.Clone(s.volumes), func(v record.Volume) bool { return v.Forgotten || !v.UsedBy(name) })
 	v = unitView{
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
 		Explanation: full.String(), Timeline: s.timeline(func(other string) bool { return other == name }, loggedIn), Volumes: s.volumeRows(volumes),
 	}
 	if !loggedIn && u.Problem != "" {
-		n := publicPart(s.Overview.ProblemOf(*u))
+		n := publicPart(s.judged.ProblemOf(*u))
 		n.Unit = "" // the title has it
 		v.Problem = n.Message()
 	}

@@ -56,7 +56,7 @@ func wantPage(t *testing.T, p *page.Page, status int, texts ...string) string {
 func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
-		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
+		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
 		for _, code := range []record.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
 			s.Findings = append(s.Findings, record.Finding{Code: code, Subject: "web.service", Text: "in other words", Reason: "hunter2"})
 		}
@@ -232,7 +232,7 @@ func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
 	cfg := oneMachine(t)
 	cfg.Status = func(ctx context.Context) (s page.Status) {
-		s.Overview, s.StoreErr = records(cfg).Overview(ctx)
+		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
 		s.Applications = []record.Application{{
 			Name:     "a/<b>",
 			Units:    []string{"web.service"},

@@ -14,7 +14,7 @@ import (
 
 // Findings returns the problem of each unit with its next step, and the Notices. Those about copies come first.
 func (o Overview) Findings() (all []record.Finding) {
-	first := min(o.causes, len(o.Notices))
+	first := min(o.Stored.Causes, len(o.Notices))
 	all = append(all, o.Notices[:first]...)
 	for _, u := range o.Units {
 		if u.Problem != "" {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,14 +20,26 @@ import (
 type Overview struct {
 	record.Overview
 	Layout *layout.Layout
+}
 
-	causes int // the first Notices are about data, and may explain why units are down
+// Of adds the layout to an overview. An overview that does not come from New gets the layout of its units and machines.
+func Of(o record.Overview) Overview {
+	l, isKnown := o.Stored.Layout.(*layout.Layout)
+	if !isKnown && len(o.Units) > 0 {
+		var units []record.Unit
+		for _, u := range o.Units {
+			units = append(units, u.Unit)
+		}
+		l = layout.New(units, o.Machines, nil)
+	}
+	return Overview{Overview: o, Layout: l}
 }
 
 // New returns the overview of a cluster whose agents have published the given states.
 func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 	causes := groupNotices(l, now)
-	o := Overview{Layout: l, causes: len(causes)}
+	o := Overview{Layout: l}
+	o.Stored = stored.Overview{Layout: l, Causes: len(causes)}
 	o.Notices = slices.Concat(causes, layoutNotices(l), outdatedTemplates(l))
 	o.States = all
 	o.Names = l.Names

@@ -16,3 +16,9 @@ type Unit struct {
 	PortsBack  []uint16 // on the source of its move
 	Runs       Key
 }
+
+// Overview is the part of an overview that only package status reads.
+type Overview struct {
+	Layout any // a *layout.Layout, whose package imports the records
+	Causes int // the first Notices are about data, and may explain why units are down
+}

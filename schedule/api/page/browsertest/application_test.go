@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/applications"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -136,8 +137,8 @@ func (c *shops) status(ctx context.Context) page.Status {
 			Text: shopURL + " answers nearly all requests with an error", Advice: "See: fleetctl journal web.container",
 		})
 	}
-	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n record.Finding) bool { return n.Code != "copy-behind" })...)
-	view := applications.View{Overview: s.Overview, Findings: s.Findings}
+	s.Findings = append(s.Findings, slices.DeleteFunc(status.Of(s.Overview).Findings(), func(n record.Finding) bool { return n.Code != "copy-behind" })...)
+	view := applications.View{Overview: status.Of(s.Overview), Findings: s.Findings}
 	view.Volumes, _ = c.reg.Volumes(ctx) // it fails only if the browser has left
 	for _, m := range c.machines {
 		view.Voters = append(view.Voters, applications.Voter{MachineID: m.ID, IsHealthy: true})

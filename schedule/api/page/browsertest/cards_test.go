@@ -162,7 +162,7 @@ func (c *model) status(ctx context.Context) (s page.Status) {
 	if c.storeLost.Load() {
 		s.StoreErr = errors.New("no quorum")
 	} else {
-		s.Overview, s.StoreErr = c.reg.Overview(ctx)
+		s.Overview, s.StoreErr = (*registry.Registry)(c.reg).Overview(ctx)
 		s.Reboots = []page.RebootGroup{{Slots: 1}}
 	}
 	for i := range s.Machines {
