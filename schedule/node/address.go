@@ -15,16 +15,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/underlay"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
-	"github.com/strakeproject/strake/schedule/record"
 )
 
 // A machine is its keys together with its address. A copy of its disk has the keys, so a host without the
@@ -198,39 +196,14 @@ func (n *Node) watchAddress(ctx context.Context) error {
 	return errAddressGone(n.id.Self(), n.cfg.localAddr())
 }
 
-// isAnswer reports whether the result of a request shows that the kernel of its receiver runs.
-func isAnswer(err error) bool { return err == nil || errors.Is(err, syscall.ECONNREFUSED) }
-
 // checkOriginal returns [ErrOtherMachine] if another host answers at the address of this machine.
 func (c *Client) checkOriginal(ctx context.Context) error {
 	self := c.id.Self()
 	if !lacksAddress(c.cfg.localAddr()) {
 		return nil
 	}
-	if _, err := c.report(ctx, self); !isAnswer(err) {
+	if _, err := c.report(ctx, self); !diagnosis.IsAnswer(err) {
 		return nil
 	}
 	return fmt.Errorf("%w: %s answers at %s, and this host has a copy of its files", ErrOtherMachine, self.Name, self.Addr)
-}
-
-// addressProblem explains a host without its address.
-func (s Status) addressProblem() record.Finding {
-	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Machine == s.self && m.Err == nil }) {
-		return record.Finding{
-			Code:    code.MachineCloned,
-			Text:    fmt.Sprintf("this host is a copy of %s, which runs at %s, so it starts nothing", s.self.Name, s.self.Addr),
-			Advice:  "To make it a machine of its own, run \"strake leave --force\" here, which leaves " + s.self.Name + " alone.\n  Then give it a new /etc/machine-id and host name, and join.",
-			Problem: true,
-		}
-	}
-	otherwise := "To use the new address, run \"strake leave --force\" here, and join again."
-	if len(s.Machines) == 1 {
-		otherwise = "To use the new address, which restarts all units:\n  " + restoreCommands
-	}
-	return record.Finding{
-		Code:    code.MachineNoAddress,
-		Text:    errAddressGone(s.self, s.localAddr).Error(),
-		Advice:  "Give it this address again, as a static address or a DHCP reservation; until then it starts nothing. " + otherwise,
-		Problem: true,
-	}
 }

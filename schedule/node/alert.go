@@ -8,16 +8,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/internal/status"
-	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -113,14 +109,6 @@ func (c *Client) testReceiver(ctx context.Context, a AlertConfig) error {
 
 var errDrillIsSilent = errors.New("a drill sends no alerts")
 
-// AlertReport is what a node says about its alerts.
-type AlertReport struct {
-	// Err is the reason why a message waits for a retry, or "".
-	Err string `json:",omitempty"`
-	// NoQuorum is true if the machine has reported a lost quorum, and not yet its end.
-	NoQuorum bool `json:",omitempty"`
-}
-
 func (c AlertConfig) isSet() bool { return c.URL != "" || c.Command != "" }
 
 func (n *Node) newAlerter() *alert.Watcher {
@@ -140,92 +128,10 @@ func (n *Node) newAlerter() *alert.Watcher {
 	})
 }
 
-// alertWarnings warns if a cluster has something to lose, and its problems would reach no person.
-func (s Status) alertWarnings() []record.Finding {
-	hasReceiver := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Alerts != nil })
-	if s.alerts != nil {
-		hasReceiver = s.alerts.HasReceiver()
-	}
-	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" })
-	hasData := slices.ContainsFunc(s.volumes, func(v record.Volume) bool { return !v.Forgotten })
-	canSet := s.Level.Current >= level.SafeDefaults && !s.isDrill()
-	needsReceiver := hasSite || hasData
-	if hasReceiver || !canSet || !needsReceiver {
-		return nil
-	}
-	return []record.Finding{{
-		Code:   code.AlertsOff,
-		Text:   "alerts have no receiver, so you get no message when something breaks",
-		Advice: "Run: strake alerts --url WEBHOOK, or see strake alerts --help",
-	}}
-}
-
 func (n *Node) lookForAlerts(ctx context.Context) (alert.View, error) {
 	s, err := n.Status(ctx)
-	if s.isDrill() || n.cfg.has(drillFile) { // an empty view would resolve the open alerts of the old cluster
+	if s.seen.IsDrill() || n.cfg.has(drillFile) { // an empty view would resolve the open alerts of the old cluster
 		return alert.View{}, errDrillIsSilent
 	}
-	return s.alertView(), err
-}
-
-func (s Status) alertView() alert.View {
-	if s.StoreErr != nil {
-		return alert.View{NoQuorum: true, Problems: s.quorumAlert()}
-	}
-	v := alert.View{IsHidden: s.hides, Rebooting: slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.State == "rebooting" })}
-	sendsNoAlert := func(n record.Finding) bool { return code.Of(n.Code).SendsNoAlert }
-	v.Problems = slices.DeleteFunc(slices.Clone(s.Problems), sendsNoAlert)
-	v.Warnings = slices.DeleteFunc(slices.Clone(s.Warnings), sendsNoAlert)
-	return v
-}
-
-// hides reports whether a fault may go on, although the Status does not list it. Its alert then stays open.
-func (s Status) hides(fault code.ID) bool {
-	takesItsPlace := func(p record.Finding) bool { return status.IDOf(p).Hides(fault) }
-	isItsSilentMachine := func(m MachineStatus) bool { return m.Name == fault.Machine && m.Err != nil }
-	isItsUnprovenUnit := func(u record.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
-	switch {
-	case s.rootCause() != nil:
-		return true
-	case slices.ContainsFunc(s.Problems, takesItsPlace), slices.ContainsFunc(s.Warnings, takesItsPlace):
-		return true
-	case slices.ContainsFunc(s.Machines, isItsSilentMachine):
-		return true
-	case fault.Code == code.CopyBehind:
-		return s.isFilling(fault.Subject)
-	}
-	return slices.ContainsFunc(s.Fleet.Units, isItsUnprovenUnit)
-}
-
-// isFilling reports whether a machine gets a whole new copy of a volume, as it may for a copy that was behind.
-func (s Status) isFilling(volume string) bool {
-	for _, g := range s.Fleet.Layout.Groups {
-		isItsGroup := len(g.Volumes) > 0 && g.Volumes[0].Name == volume
-		if isItsGroup && slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Filling }) {
-			return true
-		}
-	}
-	return false
-}
-
-// quorumAlert describes the lost quorum, unless another machine reports it.
-func (s Status) quorumAlert() []record.Finding {
-	var silent []string
-	isEarlier := true
-	for _, m := range s.Machines {
-		switch {
-		case m.ID == s.self.ID:
-			isEarlier = false
-		case m.Err != nil:
-			silent = append(silent, m.Name)
-		case m.Alerts != nil && (isEarlier || m.Alerts.NoQuorum || m.Failures[partStore] == ""):
-			return nil
-		}
-	}
-	p := s.Problems[0] // a cause, or the problem of the store
-	what := "no quorum on " + s.self.Name + ": " + p.Message()
-	if silent != nil {
-		what += "; no response from " + strings.Join(silent, ", ")
-	}
-	return []record.Finding{{Code: code.NoQuorum, Text: what, Advice: p.Advice}}
+	return s.seen.AlertView(), err
 }

@@ -162,8 +162,8 @@ func TestTheReceiverOfAMachineBecomesThatOfTheClusterAndTheLastChangeWins(t *tes
 				t.Errorf("after %s: got %q, want %q", after, got, want)
 			}
 			for _, m := range must(b.Status(limited(t))).Machines {
-				if (m.Alerts != nil) != (want != "") {
-					t.Errorf("after %s: %s reports %+v, want the receiver %q", after, m.Name, m.Alerts, want)
+				if (node.AlertReportOf(m) != nil) != (want != "") {
+					t.Errorf("after %s: %s reports %+v, want the receiver %q", after, m.Name, node.AlertReportOf(m), want)
 				}
 			}
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -215,7 +216,7 @@ func (n *Node) repositoryWarnings() []record.Finding {
 	name := n.id.Self().Name
 	text := fmt.Sprintf("%s does not reach the repository, so it can make no backup and no restore: %v", name, check.err)
 	advice := "Give it restic, and the SSH key or the mount that the other machines have. It tries again within five minutes."
-	return []record.Finding{machineWarning(code.BackupUnreachable, name, text, advice)}
+	return []record.Finding{diagnosis.MachineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
 func (n *Node) poolConfig() *fleet.PoolConfig {

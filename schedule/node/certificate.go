@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -35,14 +36,14 @@ func (n *Node) certificateWarnings() []record.Finding {
 	warn := func(fault string) []record.Finding {
 		text := "the certificate of the web page on " + name + " " + fault
 		advice := "Replace " + n.cfg.PageCertificate + " and its key. That needs no restart."
-		return []record.Finding{machineWarning(code.PageCertificate, name, text, advice)}
+		return []record.Finding{diagnosis.MachineWarning(code.PageCertificate, name, text, advice)}
 	}
 	switch own, err := tls.LoadX509KeyPair(n.cfg.PageCertificate, n.cfg.PageKey); {
 	case err != nil:
 		return warn("is unusable: " + err.Error())
 	case len(own.Leaf.DNSNames) == 0:
 		return warn("has no host name, so no browser gets it")
-	case time.Until(own.Leaf.NotAfter) < expiryWarning:
+	case time.Until(own.Leaf.NotAfter) < diagnosis.ExpiryWarning:
 		return warn("is valid only until " + own.Leaf.NotAfter.Local().Format(time.DateTime))
 	}
 	return nil

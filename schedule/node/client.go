@@ -150,7 +150,7 @@ func (c *Client) Ready(ctx context.Context) error {
 }
 
 // checkReady returns an error unless a machine can run units, and has taken its place in the store.
-func (c *Client) checkReady(ctx context.Context, m trust.Machine) (Report, error) {
+func (c *Client) checkReady(ctx context.Context, m trust.Machine) (fullReport, error) {
 	r, err := c.report(ctx, m)
 	if err != nil {
 		return r, err
@@ -176,17 +176,16 @@ func (c *Client) checkMembers(ctx context.Context, except ...trust.Machine) erro
 	return err
 }
 
-func (c *Client) report(ctx context.Context, m trust.Machine) (Report, error) {
+func (c *Client) report(ctx context.Context, m trust.Machine) (fullReport, error) {
 	return c.fetchReport(ctx, m, reportPath)
 }
 
-func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (Report, error) {
+func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (fullReport, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.timers().reportTimeout(), errors.New("timeout"))
 	defer cancel()
-	var r reportWithSites
+	var r fullReport
 	err := c.call(ctx, m, http.MethodGet, path, nil, &r)
-	r.sites = r.Sites
-	return r.Report, err
+	return r, err
 }
 
 // call sends a request to the daemon of a machine, and decodes its response into result.

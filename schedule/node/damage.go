@@ -6,13 +6,13 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -75,53 +75,7 @@ func (n *Node) damageWarnings() []record.Finding {
 	advice := "Check the disk of " + name + ". Then delete the old data there: rm -r " + d.Kept
 	if len(d.Losses) > 0 {
 		advice = "Apply your applications and set their secrets again, or restore a backup. " + advice
-		return []record.Finding{machineWarning(code.StoreSalvaged, name, describeDamage(name, d), advice)}
+		return []record.Finding{diagnosis.MachineWarning(code.StoreSalvaged, name, describeDamage(name, d), advice)}
 	}
-	return []record.Finding{machineWarning(code.StoreReplaced, name, describeDamage(name, d), advice)}
-}
-
-func (m MachineStatus) isDamaged() bool { return m.StoreDamage != "" }
-
-// explainsFailure reports whether damageProblems has the cause of a finding that the store fails on a machine.
-func (s Status) explainsFailure(m MachineStatus, n record.Finding) bool {
-	hasEndedQuorum := s.StoreErr != nil && slices.ContainsFunc(s.Machines, MachineStatus.isDamaged)
-	isAboutStore := n.Code == code.PartFailed && n.Subject == string(partStore)
-	return isAboutStore && (m.isDamaged() || hasEndedQuorum)
-}
-
-// damageProblems returns what is wrong with the data of the member on a machine.
-func (s Status) damageProblems(m MachineStatus) (all []record.Finding) {
-	if m.isDamaged() {
-		advice := "Strake replaces this member by itself while the other members answer, and keeps the old data. Check the disk of " + m.Name + "."
-		if s.StoreErr != nil {
-			advice = "Strake replaces this member by itself when the other members have a quorum. If they cannot get one, run: strake recover"
-		}
-		text := fmt.Sprintf("the data of the store on %s is bad: %s", m.Name, m.StoreDamage)
-		all = append(all, machineProblem(code.StoreDamaged, m.Name, text, advice))
-	}
-	if m.Integrity.VerifyErr != "" {
-		text := fmt.Sprintf("%s cannot read all of its data of the store: %s", m.Name, m.Integrity.VerifyErr)
-		all = append(all, machineProblem(code.StoreUnverified, m.Name, text, "It tries again each minute. Check the disk of "+m.Name+"."))
-	}
-	return all
-}
-
-// disputeProblems returns one problem for all members that differ from another one.
-func (s Status) disputeProblems() []record.Finding {
-	var names []string
-	for _, m := range s.Machines {
-		if m.Integrity.Disputed {
-			names = append(names, m.Name)
-		}
-	}
-	if len(names) == 0 || slices.ContainsFunc(s.Machines, MachineStatus.isDamaged) { // the majority has just decided
-		return nil
-	}
-	return []record.Finding{{
-		Code: code.StoreDiffers,
-		Text: "the members of the store have different data, and no majority agrees; seen by " + strings.Join(names, ", "),
-		Advice: "Bring back the members that are down. If all are up, choose a member whose data you give up. On its machine, stop strake, " +
-			"move the folder /var/lib/strake/store away, and start strake. If the store then has no quorum, run: strake recover",
-		Problem: true,
-	}}
+	return []record.Finding{diagnosis.MachineWarning(code.StoreReplaced, name, describeDamage(name, d), advice)}
 }

@@ -198,8 +198,3 @@ func removeConfinement(ctx context.Context, cfg Config) error {
 	}
 	return firewall.RemoveConfinement()
 }
-
-// isDrill is false while the store is unknown.
-func (s Status) isDrill() bool {
-	return s.Fleet.Layout != nil && s.Fleet.Layout.Repository.History.Drill
-}

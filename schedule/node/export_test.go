@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/reboot/rollout"
+	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
@@ -33,3 +34,6 @@ func RegistryOf(c *Client) *recordstore.Registry { return c.registry }
 
 // ChooseBackup is the choice that RestoreFrom makes.
 var ChooseBackup = chooseBackup
+
+// AlertReportOf returns what a machine says about its alerts.
+func AlertReportOf(m MachineStatus) *alert.Report { return m.seen.Alerts }

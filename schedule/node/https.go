@@ -146,8 +146,8 @@ func (c *Client) awaitProxies(ctx context.Context, settings router.Settings) err
 			return err
 		}
 		for _, m := range s.Machines {
-			if m.Traffic != nil && m.Traffic.Settings != settings.Hash() {
-				return fmt.Errorf("HAProxy on %s lacks the new settings: %s", m.Name, cmp.Or(m.Traffic.Proxy, "timeout"))
+			if m.seen.Traffic != nil && m.seen.Traffic.Settings != settings.Hash() {
+				return fmt.Errorf("HAProxy on %s lacks the new settings: %s", m.Name, cmp.Or(m.seen.Traffic.Proxy, "timeout"))
 			}
 		}
 		return nil
@@ -178,5 +178,5 @@ func (c *Client) DisableHTTPS(ctx context.Context) error {
 // trafficOf is router.Config.ReportOf.
 func (c *Client) trafficOf(ctx context.Context, m trust.Machine) (*router.Report, error) {
 	r, err := c.fetchReport(ctx, m, reportPath+"?"+briefQuery)
-	return (*router.Report)(r.Traffic), err
+	return r.Traffic, err
 }

@@ -44,7 +44,7 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 			gauge("strake_finding", "Number of findings in strake status with one code and subject.", count, labels)
 		}
 	}
-	if l := s.Fleet.Layout; l != nil {
+	if l := s.seen.Fleet.Layout; l != nil {
 		collectAges(l, gauge)
 	}
 	for _, service := range s.Services {

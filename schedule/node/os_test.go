@@ -189,21 +189,6 @@ func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
 	})
 }
 
-func TestABadVersionIsNotBlamedOnAMachineWhereItWorks(t *testing.T) {
-	t.Parallel()
-	var m node.MachineStatus
-	m.ID, m.Name = "a", "a"
-	for failed, want := range map[string]string{"": "why", "a": "why", "b": "it failed on another machine (why)"} {
-		_, got := node.Status{Machines: []node.MachineStatus{m}, OS: rollout.Cluster{
-			Machines: []rollout.Machine{{ID: "a", Channel: "stable", Versions: rollout.Versions{Running: "2"}}},
-			Rollouts: map[string]rollout.Rollout{"stable": {Bad: []rollout.Failure{{Version: "2", Machine: failed, Reason: "why"}}}},
-		}}.OSFindings()
-		if len(got) != 1 || got[0].Message() != "operating system of a: version 2 is bad: "+want {
-			t.Errorf("after a failure on %q, got %v, want %q", failed, got, want)
-		}
-	}
-}
-
 func TestAMachineThatHasUpdatedBeforeItJoinedCanRollBack(t *testing.T) {
 	t.Parallel()
 	ctx, conn, cfg, im := limited(t), startBus(t), config(t, "a"), &image{disk: rollout.Versions{Running: "1"}}

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/record"
@@ -16,7 +15,7 @@ import (
 
 // whyOutdated returns why the store may have had old states of a machine at some moment of a span, or "".
 // The span ends with the request for the report, whose result it gets.
-func whyOutdated(r Report, err error, span time.Duration) string {
+func whyOutdated(r fullReport, err error, span time.Duration) string {
 	switch {
 	case err != nil:
 		return outdated.Silent
@@ -58,29 +57,4 @@ func (n *Node) askOutdated(ctx context.Context, m trust.Machine) string {
 		r, err := n.fetchReport(ctx, m, reportPath+"?"+briefQuery)
 		return whyOutdated(r, err, time.Since(asked))
 	})
-}
-
-// isCatchingUp reports whether the states of the machine are outdated, and its report names no cause.
-func (m MachineStatus) isCatchingUp() bool {
-	return m.outdated == outdated.Behind && m.Failures[partStore] == "" && m.Failures[PartAgent] == ""
-}
-
-func (s Status) outdatedMachines() outdated.Machines {
-	all := outdated.Machines{}
-	for _, m := range s.Machines {
-		if m.outdated != "" {
-			all[m.ID] = m.outdated
-		}
-	}
-	return all
-}
-
-func (s Status) outdatedProblems() (all []record.Finding) {
-	for _, m := range s.Machines {
-		if m.isCatchingUp() {
-			text := m.Name + " has not yet reported the current states of its units"
-			all = append(all, machineProblem(code.MachineOutdated, m.Name, text, "If this lasts, see on that machine: journalctl -u strake"))
-		}
-	}
-	return all
 }

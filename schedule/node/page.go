@@ -9,20 +9,21 @@ import (
 	"net/http"
 
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/usage"
 )
 
 // pageStatus returns the result of [Client.Status] in the form of the web page.
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
-	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet.Overview, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
+	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
 	result.Applications = s.Applications()
 	result.Findings = s.Findings()
 	for _, m := range s.Machines {
 		card := page.Machine{
 			ID: m.ID, Name: m.Name, Addr: m.Addr, State: m.State, Role: m.Role, Version: m.Version, Witness: m.Witness, Down: m.Err != nil,
 		}
-		unfit, _ := splitFindings(m.Conditions.Findings(m.Name))
+		unfit, _ := diagnosis.Split(m.seen.Conditions.Findings(m.Name))
 		card.Problems = append(unfit, m.Problems()...)
 		result.Machines = append(result.Machines, card)
 	}

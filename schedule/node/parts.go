@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 )
 
@@ -25,21 +26,21 @@ type Part string
 
 // The parts that a [Program] may report on.
 const (
-	PartAgent   Part = "agent"
+	PartAgent   Part = diagnosis.PartAgent
 	PartGateway Part = "local etcd API"
 	PartUpgrade Part = "upgrade"
 )
 
 const (
-	partStore       Part = "store"
+	partStore       Part = diagnosis.PartStore
 	partNetwork     Part = "overlay network"
 	partLeases      Part = "subnet cleanup"
 	partDNS         Part = "DNS server"
 	partReboot      Part = "reboot coordinator"
 	partJoin        Part = "join"
 	partRemovals    Part = "removal of machines"
-	partFirewall    Part = "firewall"
-	partPacketSize  Part = "packet size"
+	partFirewall    Part = diagnosis.PartFirewall
+	partPacketSize  Part = diagnosis.PartPacketSize
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
 	partBridges     Part = "Podman's bridges beside Docker"
@@ -79,7 +80,7 @@ const (
 )
 
 const (
-	configFile = "/etc/strake.yaml"
+	configFile = diagnosis.ConfigFile
 	// hostInterval is the time between two checks of the host.
 	hostInterval = 5 * time.Second
 )

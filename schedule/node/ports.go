@@ -45,32 +45,6 @@ func (n *Node) addPortFacts(facts map[string]string) {
 	}
 }
 
-// publicPortWarnings names the published ports that the Internet reaches.
-func (s Status) publicPortWarnings() (all []record.Finding) {
-	for _, u := range s.Fleet.Units {
-		if u.DesiredState != record.Launched || u.Profile.Ports == nil {
-			continue
-		}
-		machines := slices.DeleteFunc(slices.Clone(s.Fleet.Machines), func(m record.Machine) bool {
-			return !slices.ContainsFunc(u.States, func(state record.UnitState) bool { return state.Machine == m.ID })
-		})
-		// A machine may have got its public address after the start of the unit.
-		areKept := !slices.ContainsFunc(machines, func(m record.Machine) bool {
-			isOpen := func(state record.UnitState) bool { return state.Machine == m.ID && !state.State.KeepsPortsPrivate }
-			return traffic.HasPublic([]record.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
-		})
-		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
-			all = append(all, record.Finding{
-				Code:    code.PortPublic,
-				Subject: u.Name,
-				Text:    fmt.Sprintf("%s publishes %s on the public address %s", u.Name, p, p.Addr),
-				Advice:  "Only a firewall keeps strangers out; " + traffic.PrivateAdvice(u.Unit) + ".",
-			})
-		}
-	}
-	return all
-}
-
 // lookAtListeners finds the units of this machine that listen at the port of a database on a public address.
 // The cluster cannot close such a port, because the program or the command of the unit opens it.
 func (n *Node) lookAtListeners(ctx context.Context) error {

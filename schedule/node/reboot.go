@@ -3,14 +3,11 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
@@ -122,44 +119,6 @@ func rebootGroups(ctx context.Context, store kv.Store) (all []page.RebootGroup, 
 		all = append(all, page.RebootGroup{Name: name, Slots: state.Max, Holders: state.Holders})
 	}
 	return all, err
-}
-
-func (s Status) rebootProblems() []record.Finding {
-	if s.Halt == nil {
-		return nil
-	}
-	halt, what := *s.Halt, reboot.ErrHalted.Error()
-	for _, m := range s.Machines {
-		if m.ID == halt.Holder {
-			halt.Holder = m.Name
-		}
-	}
-	if !halt.Time.IsZero() {
-		what += " since " + halt.Time.Local().Format(time.DateTime)
-	}
-	return []record.Finding{{
-		Code:    code.RebootsHalted,
-		Text:    what + ": " + halt.String(),
-		Advice:  cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume"),
-		Problem: true,
-	}}
-}
-
-func (s Status) rebootWarnings() []record.Finding {
-	var names []string
-	for _, m := range s.Machines {
-		if m.NoUpdateSource {
-			names = append(names, m.Name)
-		}
-	}
-	if names == nil {
-		return nil
-	}
-	return []record.Finding{{
-		Code:   code.RebootNoSource,
-		Text:   "no known program asks for a reboot after an update on " + strings.Join(names, ", "),
-		Advice: "Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",
-	}}
 }
 
 func (n *Node) overview(ctx context.Context) (record.Overview, error) {

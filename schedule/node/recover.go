@@ -12,9 +12,6 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 )
 
-// restoreCommands start a new cluster with the data of the member on this machine.
-const restoreCommands = "(umask 077; strake recovery-key >key) && strake backup --local backup && strake leave --force && strake restore --key-file key backup"
-
 // refresh reads the list of machines. Without a quorum it fails quickly, with [cluster.ErrNoQuorum].
 func (c *Client) refresh(ctx context.Context) error {
 	// A removed machine reaches no quorum either. The survey that tells them apart takes as long as the check.

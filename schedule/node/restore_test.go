@@ -77,7 +77,7 @@ func restoreAs(t testing.TB, cfg node.Config, old *node.Node, isDrill bool) *nod
 }
 
 func historyOf(t testing.TB, n *node.Node) record.BackupHistory {
-	return must(n.Status(t.Context())).Fleet.Layout.Repository.History
+	return must(n.Status(t.Context())).Fleet.Repository.History
 }
 
 func TestEachRestoreBeginsAHistory(t *testing.T) {

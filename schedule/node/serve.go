@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
@@ -98,10 +99,11 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 		n.setFailure(partFirewall, reason)
 	}
 	report := n.ownReport()
-	_, report.Warnings = splitFindings(n.ownWarnings())
+	_, report.Warnings = diagnosis.Split(n.ownWarnings())
 	report.Conditions = n.units.Conditions(r.Context())
 	describeOS(r.Context(), &report)
-	_ = json.NewEncoder(w).Encode(reportWithSites{report, n.router.Sites().Report(r.Context())})
+	report.Sites = n.router.Sites().Report(r.Context())
+	_ = json.NewEncoder(w).Encode(report)
 }
 
 // ownWarnings returns the warnings that only this machine can find.
@@ -117,14 +119,17 @@ func (n *Node) ownWarnings() []record.Finding {
 	}
 	if err := n.units.PoolErr(); err != nil {
 		text := "on " + name + ", " + err.Error()
-		all = append(all, machineWarning(code.PoolFull, name, text, "Free some space on its disk, or delete files in its volumes, or kept data. See: fleetctl volume list"))
+		all = append(all, diagnosis.MachineWarning(code.PoolFull, name, text, "Free some space on its disk, or delete files in its volumes, or kept data. See: fleetctl volume list"))
 	}
 	return all
 }
 
-func (n *Node) ownReport() Report {
+func (n *Node) ownReport() fullReport {
 	n.mu.Lock()
-	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel, Time: n.registry.Now()}
+	r := fullReport{
+		Report:  Report{Failures: maps.Clone(n.failures), Time: n.registry.Now()},
+		Details: diagnosis.Details{PID: os.Getpid(), Trusts: n.id.Machines(), MaxLevel: kv.MaxLevel},
+	}
 	n.mu.Unlock()
 	if last := n.units.LastOutdated(); !last.IsZero() {
 		r.CurrentFor = new(time.Since(last))
@@ -143,12 +148,12 @@ func (n *Node) ownReport() Report {
 		r.Failures[partStore] = err.Error()
 		r.Removed = errors.Is(err, cluster.ErrRemoved)
 	}
-	r.Alerts = (*AlertReport)(n.alerts.Report())
+	r.Alerts = n.alerts.Report()
 	if n.cfg.Services {
-		r.Traffic = (*TrafficReport)(n.router.Report())
+		r.Traffic = n.router.Report()
 	}
 	if n.cfg.Program != nil {
-		n.cfg.Program.Describe(&r)
+		n.cfg.Program.Describe(&r.Report)
 	}
 	return r
 }

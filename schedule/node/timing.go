@@ -8,11 +8,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -176,49 +174,4 @@ func (n *Node) followTiming(ctx context.Context) error {
 		n.cfg.Logger.Info("timers in effect", "timing", t.Timing, "ttl", t.TTL, "dead-after", t.DeadAfter, "election-timeout", t.ElectionTimeout)
 	})
 	return nil
-}
-
-// timingWarnings names what is too short for a raised timing.
-func (s Status) timingWarnings() (all []record.Finding) {
-	if s.Timing <= DefaultTiming {
-		return nil
-	}
-	want := new(Config).timers(s.Timing)
-	for _, m := range s.Machines {
-		if m.Timers.Timing != s.Timing { // it is out of reach, or is about to follow
-			continue
-		}
-		if keys := m.Timers.shorterKeys(want); keys != nil {
-			text := fmt.Sprintf("%s does not follow the timing of %v, because it has shorter settings: %s", m.Name, s.Timing, strings.Join(keys, ", "))
-			advice := "Remove them from " + configFile + " there, and run: systemctl restart strake"
-			all = append(all, machineWarning(code.TimingOverridden, m.Name, text, advice))
-		}
-	}
-	// The machine must renew a lease 8 s before its end, and an election can take three timeouts.
-	shortestLease := (3*want.ElectionTimeout + 8*time.Second + time.Second - 1).Truncate(time.Second)
-	for _, u := range s.Fleet.Units {
-		if lease := u.Options.AtMostOnce; lease > 0 && lease < shortestLease && u.DesiredState == record.Launched {
-			all = append(all, record.Finding{
-				Code:    code.LeaseTooShort,
-				Subject: u.Name,
-				Text:    fmt.Sprintf("%s has a lease of %v, so an election in the store can stop it at the timing of %v", u.Name, lease, s.Timing),
-				Advice:  fmt.Sprintf("Give it AtMostOnce=%.0fs, or more", shortestLease.Seconds()),
-			})
-		}
-	}
-	return all
-}
-
-// shorterKeys returns the settings that make a timer shorter than wanted.
-func (t Timers) shorterKeys(want Timers) (keys []string) {
-	if t.TTL < want.TTL {
-		keys = append(keys, "machine.ttl")
-	}
-	if t.DeadAfter < want.DeadAfter {
-		keys = append(keys, "machine.dead-after")
-	}
-	if t.ElectionTimeout < want.ElectionTimeout {
-		keys = append(keys, "store.election-timeout")
-	}
-	return keys
 }

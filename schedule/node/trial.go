@@ -73,7 +73,7 @@ func (c *Client) Repair(ctx context.Context, before Baseline) error {
 }
 
 // compare returns an error that names the first part, or else all units, that no longer work.
-func (c *Client) compare(ctx context.Context, b Baseline, r Report) error {
+func (c *Client) compare(ctx context.Context, b Baseline, r fullReport) error {
 	for _, p := range b.Parts {
 		if reason := r.Failures[p]; reason != "" {
 			return fmt.Errorf("%s: %s", p, reason)

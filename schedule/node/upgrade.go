@@ -148,7 +148,7 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 		return err
 	}
 	if old.Program == hash {
-		done(m, old, old)
+		done(m, old.Report, old.Report)
 		return nil
 	}
 	if err := c.checkMembers(ctx, m); err != nil {
@@ -174,7 +174,7 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 	if err != nil {
 		return fmt.Errorf("%w\nOn %s, see: journalctl -u strake", err, m.Name)
 	}
-	done(m, old, now)
+	done(m, old.Report, now.Report)
 	return nil
 }
 
@@ -196,7 +196,7 @@ func (c *Client) confirm(ctx context.Context, m trust.Machine, before Baseline) 
 }
 
 // awaitSwitch waits until a machine has restarted its daemon, and has accepted or rejected the version.
-func (c *Client) awaitSwitch(ctx context.Context, m trust.Machine, old Report) (now Report, err error) {
+func (c *Client) awaitSwitch(ctx context.Context, m trust.Machine, old fullReport) (now fullReport, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 7*time.Minute)
 	defer cancel()
 	hasBegunTrial := false

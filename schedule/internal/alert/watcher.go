@@ -71,10 +71,12 @@ type View struct {
 	IsHidden  func(fault code.ID) bool // see Check
 }
 
-// Report has the fields of node.AlertReport.
+// Report is what a node says about its alerts.
 type Report struct {
-	Err      string
-	NoQuorum bool
+	// Err is the reason why a message waits for a retry, or "".
+	Err string `json:",omitempty"`
+	// NoQuorum is true if the machine has reported a lost quorum, and not yet its end.
+	NoQuorum bool `json:",omitempty"`
 }
 
 // Watcher runs on each machine. While there is a receiver, it looks at the cluster after an event, and otherwise

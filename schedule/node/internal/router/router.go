@@ -278,16 +278,25 @@ func (r *Router) Connections(ctx context.Context, port uint16) (int, error) {
 	return count, nil
 }
 
-// Report has the fields of node.TrafficReport.
+// Report is what a machine says about its part in Expose= and Host=.
 type Report struct {
-	Held       []netip.Addr
-	Problems   map[string]string
-	Obstacles  map[netip.Addr]string
-	HasHAProxy bool
-	Proxy      string
-	Settings   string
-	Fit        bool
-	HeldSites  map[string]int
+	// Held are its floating addresses.
+	Held []netip.Addr `json:",omitempty"`
+	// Problems has a text for each frontend that the machine cannot serve as it should, by its String.
+	Problems map[string]string `json:",omitempty"`
+	// Obstacles tells for each floating address why the machine cannot hold it.
+	Obstacles  map[netip.Addr]string `json:",omitempty"`
+	HasHAProxy bool                  `json:",omitempty"`
+	// Proxy is a problem of HAProxy that concerns all names.
+	Proxy string `json:",omitempty"`
+	// Settings is a hash of the settings of HTTPS with which HAProxy runs. It is empty until HAProxy is up to date.
+	Settings string `json:",omitempty"`
+	// Fit is true if the machine serves well at this moment: it does not drain, and reaches the store and the backends.
+	Fit bool `json:",omitempty"`
+	// HeldSites has the frontends whose requests wait while their only instance is replaced, by their String. The
+	// value is the number of requests that the old instance still works on. A site is left out after a minute,
+	// because its requests then begin to fail.
+	HeldSites map[string]int `json:",omitempty"`
 }
 
 // Report returns what this machine serves, and what it fails to serve.

@@ -1,6 +1,6 @@
 //go:build linux
 
-package node
+package diagnosis
 
 import (
 	"context"
@@ -40,7 +40,7 @@ func (a *alerts) look(t *testing.T, s Status) (sent []string) {
 			return nil
 		},
 	}
-	view := s.alertView()
+	view := s.AlertView()
 	check := alert.Check{Problems: view.Problems, IsHidden: view.IsHidden}
 	if a.warns {
 		check.Problems = view.Warnings
@@ -113,7 +113,7 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 	shop := func(c ingress.Certificate) scene {
 		return scene{change: func(s *Status) { s.Services = []ServiceStatus{site("shop", c)} }}
 	}
-	badDNS := scene{change: func(s *Status) { s.Machines[1].Failures = map[Part]string{partDNS: "address in use"} }}
+	badDNS := scene{change: func(s *Status) { s.Machines[1].Failures = map[string]string{"DNS server": "address in use"} }}
 	type step struct {
 		scene scene
 		want  []string
@@ -152,7 +152,7 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 			then(badDNS, "problem part-failed"),
 			then(scene{change: func(s *Status) { s.Machines[1].Err = errors.New("timeout") }}, "problem machine-unreachable"),
 			then(badDNS, "resolved machine-unreachable"),
-			then(scene{change: func(s *Status) { s.addressGone = true }}, "problem machine-no-address"),
+			then(scene{change: func(s *Status) { s.AddressErr = errors.New("the address is gone") }}, "problem machine-no-address"),
 			then(scene{}, "resolved machine-no-address", "resolved part-failed"),
 		},
 	} {

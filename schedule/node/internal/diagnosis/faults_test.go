@@ -1,6 +1,6 @@
 //go:build linux
 
-package node
+package diagnosis
 
 import (
 	"errors"
@@ -12,11 +12,13 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -45,7 +47,7 @@ func (c scene) status(t *testing.T) (s Status) {
 	for _, name := range []string{"m1", "m2", "m3"} {
 		_, err := reg.Join(ctx, record.Machine{ID: name, Facts: map[string]string{"hostname": name}}, name, time.Hour)
 		check(err)
-		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: name, Name: name}, Report: Report{Time: time.Now()}})
+		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: name, Name: name}, Time: time.Now()})
 	}
 	check(reg.UpdateRepository(ctx, func(r *record.Repository) {
 		*r = record.Repository{Address: "/backups", KeyFetched: true, Store: c.store}
@@ -69,15 +71,15 @@ func (c scene) status(t *testing.T) (s Status) {
 	check(err)
 	proxy, err := unit.Parse([]byte(proxyWithACME))
 	check(err)
-	s.Fleet.Units = append(s.Fleet.Units, record.UnitSummary{Unit: record.Unit{Name: IngressUnit, File: proxy, DesiredState: record.Launched}})
+	s.Fleet.Units = append(s.Fleet.Units, record.UnitSummary{Unit: record.Unit{Name: router.ProxyUnit, File: proxy, DesiredState: record.Launched}})
 	if c.change != nil {
 		c.change(&s)
 	}
-	s.judge(time.Now())
+	s.Judge(time.Now())
 	return s
 }
 
-// proxyWithACME is a file of IngressUnit with its settings.
+// proxyWithACME is a file of router.ProxyUnit with its settings.
 const proxyWithACME = "[X-Fleet]\nGlobal=yes\n[" + deploy.OwnSection + "]\nCommand=https\nEmail=admin@example.com\n"
 
 // group returns a volume on m1 that wants a copy on each holder.
@@ -154,9 +156,9 @@ func addMachineFaults(s *Status) {
 	s.OS.Machines = []rollout.Machine{{ID: "m2", Err: "bad signature"}, {ID: "m3", Err: "no space"}}
 	s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: "m4", Name: "m4.example.com"}, Err: errors.New("timeout")})
 	m := &s.Machines[0]
-	m.clockOffset = time.Hour
-	m.portErr = errors.New("port 2380: refused")
-	m.Failures = map[Part]string{partDNS: "address in use", partFirewall: "blocked\nOpen it.", partNetworkConfig: "unknown key"}
+	m.ClockOffset = time.Hour
+	m.PortErr = errors.New("port 2380: refused")
+	m.Failures = map[string]string{"DNS server": "address in use", PartFirewall: "blocked\nOpen it.", overlay.DefaultPrefix + "/config": "unknown key"}
 	m.Conditions = record.Conditions{
 		record.CannotWrite:      "the disk of /var is full",
 		record.CannotContain:    "Podman hangs",
@@ -173,8 +175,8 @@ func addMachineFaults(s *Status) {
 func addServiceFaults(s *Status) {
 	now := time.Now()
 	shared := netip.MustParseAddr("10.0.0.9")
-	s.Machines[0].Traffic = &TrafficReport{Held: []netip.Addr{shared}, Proxy: "reload failed"}
-	s.Machines[1].Traffic = &TrafficReport{
+	s.Machines[0].Traffic = &router.Report{Held: []netip.Addr{shared}, Proxy: "reload failed"}
+	s.Machines[1].Traffic = &router.Report{
 		Held:     []netip.Addr{shared},
 		Problems: map[string]string{"*:81": "no backend", "https://new.example.com": "bad certificate"},
 	}

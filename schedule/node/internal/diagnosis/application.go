@@ -1,6 +1,6 @@
 //go:build linux
 
-package node
+package diagnosis
 
 import (
 	"net/netip"
@@ -11,11 +11,9 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Applications tells for each application whether it works, its URLs, whether it would survive its machine, and the
-// age of its backup. It is empty if the store does not answer. It plans the loss of each machine, and must not run
-// beside another use of the Layout in Fleet.
+// Applications returns the row of each application. Call Judge first.
 func (s Status) Applications() []record.Application {
-	v := applications.View{Overview: s.Fleet, Volumes: s.volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
+	v := applications.View{Overview: s.Fleet, Volumes: s.Volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
 	for _, m := range s.Store.Members {
 		if !m.Learner {
 			v.Voters = append(v.Voters, applications.Voter{MachineID: m.Machine.ID, IsHealthy: m.Healthy})

@@ -1,6 +1,6 @@
 //go:build linux
 
-package node
+package diagnosis
 
 import (
 	"errors"
@@ -25,7 +25,7 @@ func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
 	closed := sitecheck.WayResult{Fault: sitecheck.NoConnection, Detail: "timeout"}
 	stranger := sitecheck.WayResult{Fault: sitecheck.OtherServer, Detail: "status 404"}
 	behind := func(s *Status) {
-		s.httpsSettings = &router.Settings{Behind: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}}
+		s.HTTPS = &router.Settings{Behind: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}}
 	}
 	for name, c := range map[string]struct {
 		seen   sitecheck.WayReport // by m1
@@ -38,7 +38,7 @@ func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
 		},
 		"another machine reaches it": {
 			seen:   sitecheck.WayReport{Way: floating, WayResult: closed},
-			change: func(s *Status) { s.Machines[1].sites.Ways = []sitecheck.WayReport{{Way: floating}} },
+			change: func(s *Status) { s.Machines[1].Sites.Ways = []sitecheck.WayReport{{Way: floating}} },
 			want:   "[]",
 		},
 		"a machine that is down": {
@@ -70,9 +70,9 @@ func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
 	} {
 		var s Status
 		for _, id := range []string{"m1", "m2", "m3"} {
-			s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: id, Name: id}, Report: Report{Traffic: &TrafficReport{}}})
+			s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: id, Name: id}, Details: Details{Traffic: &router.Report{}}})
 		}
-		s.Machines[0].sites.Ways = []sitecheck.WayReport{c.seen}
+		s.Machines[0].Sites.Ways = []sitecheck.WayReport{c.seen}
 		s.Machines[2].Traffic.Held = []netip.Addr{floating.Addr.Addr()}
 		if c.change != nil {
 			c.change(&s)
@@ -122,7 +122,7 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 		seen := map[string]sitecheck.SiteReport{"https://shop.test": {Visits: sitecheck.Visits{Requests: 9, Errors: 9}}}
 		s := Status{
 			Fleet:    status.Overview{Overview: record.Overview{Units: []record.UnitSummary{c.db, web}}, Layout: new(layout.Layout)},
-			Machines: []MachineStatus{{Report: Report{sites: sitecheck.Report{Sites: seen}}}},
+			Machines: []MachineStatus{{Details: Details{Sites: sitecheck.Report{Sites: seen}}}},
 		}
 		backends := []record.Backend{{Unit: web.Name}}
 		service := ServiceStatus{Service: record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: backends}}
@@ -144,7 +144,7 @@ func siteFindings(other record.UnitSummary, seen sitecheck.SiteReport, isHeld bo
 	report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://shop.test": seen}}
 	s := Status{
 		Fleet:    status.Overview{Overview: record.Overview{Units: []record.UnitSummary{other, web}}, Layout: new(layout.Layout)},
-		Machines: []MachineStatus{{Report: Report{sites: report}}},
+		Machines: []MachineStatus{{Details: Details{Sites: report}}},
 	}
 	site := record.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []record.Backend{{Unit: web.Name}}}
 	service := ServiceStatus{Service: site, isHeld: isHeld}
@@ -170,7 +170,7 @@ func TestAWildcardMayRefuseTheNameOfTheProbe(t *testing.T) {
 		seen := withVisitors(rootWith(500))
 		seen.RootHasWorked = rootHasWorked
 		report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://*.shop.test": seen}}
-		s := Status{Machines: []MachineStatus{{Report: Report{sites: report}}}}
+		s := Status{Machines: []MachineStatus{{Details: Details{Sites: report}}}}
 		service := ServiceStatus{Service: record.Service{Frontend: unit.Frontend{Host: "*.shop.test"}, Backends: []record.Backend{{}}}}
 		s.judgeSite(&service, time.Now())
 		if service.Answers() == rootHasWorked {

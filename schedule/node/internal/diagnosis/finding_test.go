@@ -1,17 +1,22 @@
 //go:build linux
 
-package node
+package diagnosis
 
 import (
+	"encoding/json"
 	"errors"
+	"net/netip"
 	"regexp"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,7 +24,7 @@ import (
 // wantFindings judges a status that no cluster in a test could reach in time.
 func wantFindings(t *testing.T, s Status, now time.Time, want string) {
 	t.Helper()
-	s.judge(now)
+	s.Judge(now)
 	got := ""
 	for _, f := range s.Findings() {
 		got += map[bool]string{true: "Problem: ", false: "Warning: "}[f.Problem] + f.Message() + " | " + f.Advice + "\n"
@@ -47,7 +52,7 @@ func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 		{14 * day, "", "Problem: the certificate of shop is not renewed, and ends .*\n"},
 	} {
 		s := Status{
-			Fleet: status.Overview{Overview: record.Overview{Units: []record.UnitSummary{{Unit: record.Unit{Name: IngressUnit, File: file, DesiredState: record.Launched}}}}},
+			Fleet: status.Overview{Overview: record.Overview{Units: []record.UnitSummary{{Unit: record.Unit{Name: router.ProxyUnit, File: file, DesiredState: record.Launched}}}}},
 			Services: []ServiceStatus{{
 				Service:     record.Service{Frontend: unit.Frontend{Host: "shop"}},
 				Certificate: &ingress.Certificate{Expires: ends, Renews: ends.Add(-30 * day), Failure: c.failure},
@@ -60,9 +65,11 @@ func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 func TestTheCauseComesFirst(t *testing.T) {
 	s := Status{StoreErr: errors.New("no quorum")}
 	for _, name := range []string{"m1", "m2"} {
-		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{Name: name}, Report: Report{
-			Failures: map[Part]string{partStore: "no space"}, Conditions: record.Conditions{record.CannotWrite: "the disk is full"},
-		}})
+		s.Machines = append(s.Machines, MachineStatus{
+			Machine:  trust.Machine{Name: name},
+			Failures: map[string]string{PartStore: "no space"},
+			Details:  Details{Conditions: record.Conditions{record.CannotWrite: "the disk is full"}},
+		})
 	}
 	wantFindings(t, s, time.Now(), `Problem: m1 cannot write: the disk is full .*
 Problem: m2 cannot write.*
@@ -73,8 +80,8 @@ Problem: this machine reaches no quorum.* \| Bring back a majority of the member
 func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 	const hang = "HAProxy hangs"
 	s := Status{
-		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Report: Report{
-			Traffic: &TrafficReport{Proxy: hang}, Conditions: record.Conditions{record.CannotServe: hang},
+		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Details: Details{
+			Traffic: &router.Report{Proxy: hang}, Conditions: record.Conditions{record.CannotServe: hang},
 		}}},
 		Fleet: status.Overview{Overview: record.Overview{Units: []record.UnitSummary{{Unit: record.Unit{Name: "web.service"}, Problem: "is down"}}}},
 	}
@@ -101,9 +108,11 @@ func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 }
 
 func TestADamagedMemberHasOneProblemWithTheNextStep(t *testing.T) {
-	damaged := MachineStatus{Machine: trust.Machine{Name: "m2"}, Report: Report{
-		Failures: map[Part]string{partStore: "bad block"}, StoreDamage: "bad block",
-	}}
+	damaged := MachineStatus{
+		Machine:  trust.Machine{Name: "m2"},
+		Failures: map[string]string{PartStore: "bad block"},
+		Details:  Details{StoreDamage: "bad block"},
+	}
 	const problem = `Problem: the data of the store on m2 is bad: bad block \| Strake replaces this member by itself `
 	wantFindings(t, Status{Machines: []MachineStatus{damaged}}, time.Now(), problem+"while .*\n")
 	wantFindings(t, Status{Machines: []MachineStatus{damaged}, StoreErr: errors.New("no quorum")}, time.Now(),
@@ -118,4 +127,48 @@ func TestADisputeIsOneProblem(t *testing.T) {
 		s.Machines = append(s.Machines, m)
 	}
 	wantFindings(t, s, time.Now(), "Problem: the members of the store have different data.* seen by m1, m2 .*\n")
+}
+
+func TestABadVersionIsNotBlamedOnAMachineWhereItWorks(t *testing.T) {
+	m := MachineStatus{Machine: trust.Machine{ID: "a", Name: "a"}}
+	for failed, want := range map[string]string{"": "why", "a": "why", "b": "it failed on another machine (why)"} {
+		got := Status{Machines: []MachineStatus{m}, OS: rollout.Cluster{
+			Machines: []rollout.Machine{{ID: "a", Channel: "stable", Versions: rollout.Versions{Running: "2"}}},
+			Rollouts: map[string]rollout.Rollout{"stable": {Bad: []rollout.Failure{{Version: "2", Machine: failed, Reason: "why"}}}},
+		}}.OSFindings(time.Now())
+		if len(got) != 1 || got[0].Problem || got[0].Message() != "operating system of a: version 2 is bad: "+want {
+			t.Errorf("after a failure on %q, got %v, want %q", failed, got, want)
+		}
+	}
+}
+
+func TestAWarningOfAMachineHasTheJSONOfVersion040(t *testing.T) {
+	const want = `[{"What":"a: is down: why","Advice":"Look","Code":"pool-full","Subject":"m1","Machine":"m1"},{"What":"b","Advice":""}]`
+	got, err := json.Marshal(Warnings{
+		{Code: "pool-full", Subject: "m1", Machine: "m1", Unit: "a", Text: "is down", Reason: "why", Advice: "Look"},
+		{Text: "b"},
+	})
+	if err != nil || string(got) != want {
+		t.Errorf("got %s, %v, want %s", got, err, want)
+	}
+	var read Warnings
+	if err := json.Unmarshal([]byte(want), &read); err != nil {
+		t.Fatal(err)
+	}
+	if again, err := json.Marshal(read); err != nil || string(again) != want {
+		t.Errorf("after a read: got %s, %v, want %s", again, err, want)
+	}
+}
+
+func TestAProblemHasAllFrontendsThatShareIt(t *testing.T) {
+	addr := netip.MustParseAddr("192.0.2.9")
+	want := []unit.Frontend{{Addr: addr, Port: 80}, {Addr: addr, Port: 443}}
+	var s Status
+	for _, f := range want {
+		s.Services = append(s.Services, ServiceStatus{Service: record.Service{Frontend: f}})
+	}
+	s.Judge(time.Now())
+	if got := s.Problems; len(got) != 1 || !slices.Equal(got[0].Frontends, want) {
+		t.Errorf("got %v, want one problem with the frontends %v", got, want)
+	}
 }
