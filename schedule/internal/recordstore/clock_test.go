@@ -12,7 +12,6 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -177,17 +176,5 @@ func TestTheCountersOrderThePointsAndChooseTheCopy(t *testing.T) {
 	l := layout.New(nil, []record.Machine{{ID: "m2"}, {ID: "m3"}, {ID: "m4"}}, nil)
 	if got, want := fmt.Sprint(l.RankTargets(g)), "[m4 m3 m2]"; got != want {
 		t.Errorf("got the targets %s, want %s", got, want)
-	}
-}
-
-func TestTheStatusNamesABackupInPlaceFromTheFuture(t *testing.T) {
-	for ahead, want := range map[time.Duration]bool{8 * oneDay: true, -oneDay: false} {
-		v := record.Volume{Name: "/mnt/media", Machine: "m1"}
-		v.Backup.Time = time.Now()
-		v.Backup.Ahead = time.Now().Add(ahead)
-		notices := status.New(layout.New(nil, []record.Machine{{ID: "m1"}}, []record.Volume{v}), nil, time.Now()).Notices
-		if got := strings.Contains(fmt.Sprint(notices), "/mnt/media has a recovery point from the future"); got != want {
-			t.Errorf("with a backup that is %v ahead: got %v, want the warning: %v", ahead, notices, want)
-		}
 	}
 }

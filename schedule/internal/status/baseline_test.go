@@ -1,4 +1,4 @@
-package recordstore_test
+package status_test
 
 import (
 	"slices"
