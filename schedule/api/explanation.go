@@ -8,6 +8,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -145,8 +147,22 @@ func (e Explanation) advice() (lines []string) {
 	return lines
 }
 
-// AddLayout sets Pinned, IsCompose, Ties and Names.
-func (e *Explanation) AddLayout(l *layout.Layout, u record.Unit) {
+// Explain is like [Client.Explain] without assumptions. It uses an overview in place of a server, and does no I/O.
+func Explain(o record.Overview, name string) (e Explanation, err error) {
+	u, exists := o.Unit(name)
+	if !exists {
+		return e, recordstore.ErrUnitNotFound
+	}
+	l := status.Of(o).Layout
+	if e.Explanation, err = schedule.Explain(l.Cluster(), name); err != nil {
+		return e, err
+	}
+	e.addLayout(l, u)
+	return e, nil
+}
+
+// addLayout sets Pinned, IsCompose, Ties and Names.
+func (e *Explanation) addLayout(l *layout.Layout, u record.Unit) {
 	e.Names = maps.Clone(l.Names)
 	maps.DeleteFunc(e.Names, func(_ string, m record.NamedMachine) bool { return m.Name == "" })
 	home := l.Home(u.Name)

@@ -39,7 +39,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) er
 	if err != nil {
 		return err
 	}
-	e.AddLayout(layout, u)
+	e.addLayout(layout, u)
 	for _, m := range cluster.Machines {
 		if _, exists := layout.Names[m.ID]; !exists { // an assumption has added it, and its ID is its name
 			e.Names[m.ID] = record.NamedMachine{Name: m.ID}

@@ -394,12 +394,10 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
-	e, err := schedule.Explain(s.judged.Layout.Cluster(), name)
+	full, err := api.Explain(s.Overview, name)
 	if err != nil {
 		return v, false
 	}
-	full := api.Explanation{Explanation: e}
-	full.AddLayout(s.judged.Layout, u.Unit)
 	volumes := slices.DeleteFunc(slices.Clone(s.volumes), func(v record.Volume) bool { return v.Forgotten || !v.UsedBy(name) })
 	v = unitView{
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,

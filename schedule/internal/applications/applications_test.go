@@ -353,10 +353,10 @@ func TestTheExplanationOfPooledDataDoesNotAdviseToLeaveItBehind(t *testing.T) {
 	e := newEstate(t, 3)
 	e.database(nil)
 	u, errUnit := e.reg.Unit(t.Context(), "db.container")
-	layout, err := e.reg.Layout(t.Context())
-	e.check(errUnit, err)
-	var explanation api.Explanation
-	explanation.AddLayout(layout, u)
+	o, errOverview := e.reg.Overview(t.Context())
+	full, err := api.Explain(o.Overview, u.Name)
+	e.check(errUnit, errOverview, err)
+	explanation := api.Explanation{Pinned: full.Pinned, Names: full.Names}
 	explanation.IsCompose = true
 	explanation.Ties = []record.Tie{{Unit: u.Name, Other: "web.container", Key: "Network", Value: "shop.network"}}
 	got := explanation.String()
