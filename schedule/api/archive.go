@@ -11,24 +11,9 @@ import (
 	"net/url"
 	"strconv"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/backend"
 )
-
-// VolumeArchiver reads and writes the volumes of all machines as tar files. A [Client] is one.
-type VolumeArchiver interface {
-	// ExportVolume writes the files of a volume as they were at one moment. It stops no unit, and fails if
-	// they change meanwhile. After an error, the output is unusable.
-	ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error
-	// ImportVolume replaces the files of a volume that no unit uses. The input may be compressed with gzip. The
-	// result is the path of the former files on the machine, or "" if there were none.
-	ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, err error)
-}
-
-// VolumeCreator is a [VolumeArchiver] that also makes new volumes. A [Client] is one.
-type VolumeCreator interface {
-	// CreateVolume makes a volume of Podman with the files of a tar file, for example an external volume of a
-	// Compose project. It fails if the machine has the volume, or a record names it.
-	CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error
-}
 
 const (
 	archivePath = "archive"
@@ -45,7 +30,10 @@ type importResult struct {
 // tarBody is a body that request sends as it is.
 type tarBody struct{ io.Reader }
 
-// ExportVolume implements [VolumeArchiver]. ClientConfig.Timeout does not apply.
+// ExportVolume writes the files of a volume as they were at one moment. It stops no unit, and fails if
+// they change meanwhile. After an error, the output is unusable.
+//
+// ClientConfig.Timeout does not apply.
 func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error {
 	resp, err := c.request(ctx, http.MethodGet, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, nil)
 	if err != nil {
@@ -65,7 +53,10 @@ func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.
 	return nil
 }
 
-// ImportVolume implements [VolumeArchiver]. ClientConfig.Timeout does not apply.
+// ImportVolume replaces the files of a volume that no unit uses. The input may be compressed with gzip. The
+// result is the path of the former files on the machine, or "" if there were none.
+//
+// ClientConfig.Timeout does not apply.
 func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, _ error) {
 	resp, err := c.request(ctx, http.MethodPut, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
 	if err != nil {
@@ -79,7 +70,10 @@ func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.
 	return result.Kept, nil
 }
 
-// CreateVolume implements [VolumeCreator]. ClientConfig.Timeout does not apply.
+// CreateVolume makes a volume of Podman with the files of a tar file, for example an external volume of a
+// Compose project. It fails if the machine has the volume, or a record names it.
+//
+// ClientConfig.Timeout does not apply.
 func (c *Client) CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error {
 	resp, err := c.request(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
 	if err != nil {
@@ -106,12 +100,12 @@ func archiveFailure(name string, err error) *Error {
 const noArchives = "this server cannot export or import volumes"
 
 func (s *Server) exportVolume(w http.ResponseWriter, r *http.Request, _ string) error {
-	if s.cfg.Archives == nil {
+	if s.cfg.Backend.Archives == nil {
 		return failure(http.StatusNotImplemented, noArchives)
 	}
 	name, out := r.URL.Query().Get("name"), &exportWriter{w: w}
 	buffered := bufio.NewWriterSize(out, 64<<10)
-	err := s.cfg.Archives.ExportVolume(r.Context(), name, r.URL.Query().Get("machineID"), buffered)
+	err := s.cfg.Backend.Archives.ExportVolume(r.Context(), name, r.URL.Query().Get("machineID"), buffered)
 	if err != nil && !out.hasBegun {
 		return archiveFailure(name, err)
 	}
@@ -142,11 +136,11 @@ func (e *exportWriter) Write(p []byte) (int, error) {
 }
 
 func (s *Server) importVolume(w http.ResponseWriter, r *http.Request, _ string) error {
-	if s.cfg.Archives == nil {
+	if s.cfg.Backend.Archives == nil {
 		return failure(http.StatusNotImplemented, noArchives)
 	}
 	name := r.URL.Query().Get("name")
-	kept, err := s.cfg.Archives.ImportVolume(r.Context(), name, r.URL.Query().Get("machineID"), importReader{r.Body, http.NewResponseController(w)})
+	kept, err := s.cfg.Backend.Archives.ImportVolume(r.Context(), name, r.URL.Query().Get("machineID"), importReader{r.Body, http.NewResponseController(w)})
 	if err != nil {
 		return archiveFailure(name, err)
 	}
@@ -154,7 +148,7 @@ func (s *Server) importVolume(w http.ResponseWriter, r *http.Request, _ string) 
 }
 
 func (s *Server) createVolume(w http.ResponseWriter, r *http.Request, _ string) error {
-	creator, ok := s.cfg.Archives.(VolumeCreator)
+	creator, ok := s.cfg.Backend.Archives.(backend.VolumeCreator)
 	if !ok {
 		return failure(http.StatusNotImplemented, noArchives)
 	}

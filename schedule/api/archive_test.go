@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 
@@ -31,7 +32,7 @@ func (s *shelf) ImportVolume(_ context.Context, name, machine string, r io.Reade
 func TestAnArchiveHasAnySizeAndFailsWithItsReason(t *testing.T) {
 	for _, size := range []int{10, 2 * api.MaxBodyBytes} {
 		for _, failure := range []error{nil, errors.New("the disk\nis gone")} {
-			c := connect(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Archives: &shelf{err: failure}})
+			c := connect(t, recordstore.New(openStore(t), recordstore.Config{}), api.ServerConfig{Backend: backend.Sources{Archives: &shelf{err: failure}}})
 			data, out := bytes.Repeat([]byte("x"), size), new(bytes.Buffer)
 			kept, importErr := c.ImportVolume(t.Context(), "/a b", "m1", bytes.NewReader(data))
 			exportErr := c.ExportVolume(t.Context(), "/a b", "m1", out)

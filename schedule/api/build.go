@@ -16,21 +16,11 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/unit"
 )
 
-// Builder builds images on the machines of the cluster. A [Client] is one.
-type Builder interface {
-	// Build builds an image from a context in a tar file, on one machine with the architecture. It reads the whole
-	// context before it writes to output. It changes no unit: to run the image, roll out the result of
-	// [unit.File.WithImages]. If ctx ends, so does the build.
-	Build(ctx context.Context, b unit.Build, files io.Reader, output io.Writer) (unit.Image, error)
-	// BuildSources returns, by the ID of an image, each [unit.Build.Source] that has given the image. It leaves out
-	// an image that no machine has any more. If the cluster cannot build, the error matches [errors.ErrUnsupported].
-	BuildSources(ctx context.Context, ids []string) (map[string][]string, error)
-}
-
-var _ Builder = (*Client)(nil)
+var _ backend.Builder = (*Client)(nil)
 
 const (
 	buildsPath = "builds"
@@ -46,7 +36,11 @@ type buildFrame struct {
 	Error  string      `json:"error,omitempty"`
 }
 
-// Build implements [Builder]. ClientConfig.Timeout does not apply. The output may be nil.
+// Build builds an image from a context in a tar file, on one machine with the architecture. It reads the whole
+// context before it writes to output. It changes no unit: to run the image, roll out the result of
+// [unit.File.WithImages]. If ctx ends, so does the build.
+//
+// ClientConfig.Timeout does not apply. The output may be nil.
 func (c *Client) Build(ctx context.Context, b unit.Build, files io.Reader, output io.Writer) (unit.Image, error) {
 	body, pipe := io.Pipe()
 	defer body.Close()
@@ -86,7 +80,8 @@ func writeBuild(w io.Writer, b unit.Build, files io.Reader) error {
 	return errors.Join(compressed.Close(), buffered.Flush())
 }
 
-// BuildSources implements [Builder].
+// BuildSources returns, by the ID of an image, each [unit.Build.Source] that has given the image. It leaves out
+// an image that no machine has any more. If the cluster cannot build, the error matches [errors.ErrUnsupported].
 func (c *Client) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {
 	sources, err := get[map[string][]string](ctx, c, buildsPath, url.Values{"id": ids})
 	return sources, explainBuild(err)
@@ -105,7 +100,7 @@ func explainBuild(err error) error {
 var hexHash = regexp.MustCompile(`^[0-9a-f]{64}$`)
 
 func (s *Server) getBuildSources(w http.ResponseWriter, r *http.Request, _ string) error {
-	if s.cfg.Builder == nil {
+	if s.cfg.Backend.Builder == nil {
 		return failure(http.StatusNotImplemented, noBuilder)
 	}
 	ids := r.URL.Query()["id"]
@@ -114,12 +109,12 @@ func (s *Server) getBuildSources(w http.ResponseWriter, r *http.Request, _ strin
 			return failure(http.StatusBadRequest, fmt.Sprintf("%q is not the ID of an image, with 64 digits", id))
 		}
 	}
-	sources, err := s.cfg.Builder.BuildSources(r.Context(), ids)
+	sources, err := s.cfg.Backend.Builder.BuildSources(r.Context(), ids)
 	return send(w, sources, err)
 }
 
 func (s *Server) build(w http.ResponseWriter, r *http.Request, _ string) error {
-	if s.cfg.Builder == nil {
+	if s.cfg.Backend.Builder == nil {
 		return failure(http.StatusNotImplemented, noBuilder)
 	}
 	b, files, err := readBuild(importReader{r.Body, http.NewResponseController(w)})
@@ -132,7 +127,7 @@ func (s *Server) build(w http.ResponseWriter, r *http.Request, _ string) error {
 	}
 	out := &buildStream{w: w, ended: make(chan struct{})}
 	defer out.close()
-	image, err := s.cfg.Builder.Build(r.Context(), b, files, out)
+	image, err := s.cfg.Backend.Builder.Build(r.Context(), b, files, out)
 	last := buildFrame{Image: &image}
 	if err != nil {
 		refusal, isPassedOn := errors.AsType[*Error](err)

@@ -10,12 +10,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// ImageSource pulls images on the machines of the cluster.
-type ImageSource interface {
-	// PullImages gets the latest images of a unit on a machine, or on any if the ID is empty.
-	PullImages(ctx context.Context, machineID string, u unit.Unit) (unit.Images, error)
-}
-
 func (s *Server) getImages(w http.ResponseWriter, r *http.Request, name string) error {
 	u, err := s.unit(r, name)
 	if err != nil {
@@ -27,7 +21,7 @@ func (s *Server) getImages(w http.ResponseWriter, r *http.Request, name string) 
 
 // pullImages takes a Unit with its options. It changes nothing in the cluster.
 func (s *Server) pullImages(w http.ResponseWriter, r *http.Request, name string) error {
-	if s.cfg.Images == nil {
+	if s.cfg.Backend.Images == nil {
 		return failure(http.StatusNotImplemented, "this server cannot pull images")
 	}
 	var body Unit
@@ -38,7 +32,7 @@ func (s *Server) pullImages(w http.ResponseWriter, r *http.Request, name string)
 	if err != nil {
 		return failure(http.StatusBadRequest, err.Error())
 	}
-	images, err := s.cfg.Images.PullImages(r.Context(), body.MachineID, unit.Unit{Name: name, File: file})
+	images, err := s.cfg.Backend.Images.PullImages(r.Context(), body.MachineID, unit.Unit{Name: name, File: file})
 	return send(w, images, machineFailure(err))
 }
 

@@ -9,30 +9,10 @@ import (
 	"net/url"
 	"strconv"
 
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// VolumeInspector looks at the images and disks of the machines, so that a plan can complete a Compose service.
-// A [Client] is one. The server uses ServerConfig.Images if that is one.
-type VolumeInspector interface {
-	// ImageVolumes returns the paths at which the image of a container has a VOLUME, and its file mounts nothing. The
-	// unit need not exist. The server chooses the machine if the ID is empty, or if it cannot reach that one.
-	//
-	// Without prepare, the machine must have the image, and nothing changes. With prepare, the file is about to be
-	// stored: the machine gets the image, and saves the anonymous volumes of the unit's present container.
-	ImageVolumes(ctx context.Context, machineID string, u unit.Unit, prepare bool) ([]string, error)
-	// FindVolumes tells for absolute paths and names of Podman's volumes whether a machine has them.
-	FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error)
-}
-
-// CheckInspector reads the HEALTHCHECK of an image, so that a plan can complete a Compose service. A [Client] is one.
-// The server uses ServerConfig.Images if that is one.
-type CheckInspector interface {
-	// ImageCheck returns the settings that a container must take from the check of its image, such as "HealthRetries=5".
-	// The defaulted keys count as missing in the file. The machine must have the image, and nothing changes.
-	ImageCheck(ctx context.Context, machineID string, u unit.Unit, defaulted []string) ([]string, error)
-}
 
 type imageCheck struct {
 	Settings []string `json:"settings,omitempty"`
@@ -42,14 +22,23 @@ type imageVolumes struct {
 	Paths []string `json:"paths,omitempty"`
 }
 
-// ImageVolumes implements [VolumeInspector]. ClientConfig.Timeout does not apply. If the server cannot look, the error
+// ImageVolumes returns the paths at which the image of a container has a VOLUME, and its file mounts nothing. The
+// unit need not exist. The server chooses the machine if the ID is empty, or if it cannot reach that one.
+//
+// Without prepare, the machine must have the image, and nothing changes. With prepare, the file is about to be
+// stored: the machine gets the image, and saves the anonymous volumes of the unit's present container.
+//
+// ClientConfig.Timeout does not apply. If the server cannot look, the error
 // matches [errors.ErrUnsupported].
 func (c *Client) ImageVolumes(ctx context.Context, machineID string, u unit.Unit, prepare bool) ([]string, error) {
 	result, err := askAboutImage[imageVolumes](ctx, c, machineID, u, "/volumes", url.Values{"prepare": {strconv.FormatBool(prepare)}})
 	return result.Paths, err
 }
 
-// ImageCheck implements [CheckInspector]. If the server cannot look, the error matches [errors.ErrUnsupported].
+// ImageCheck returns the settings that a container must take from the check of its image, such as "HealthRetries=5".
+// The defaulted keys count as missing in the file. The machine must have the image, and nothing changes.
+//
+// If the server cannot look, the error matches [errors.ErrUnsupported].
 func (c *Client) ImageCheck(ctx context.Context, machineID string, u unit.Unit, defaulted []string) ([]string, error) {
 	result, err := askAboutImage[imageCheck](ctx, c, machineID, u, "/check", url.Values{"defaulted": defaulted})
 	return result.Settings, err
@@ -69,7 +58,9 @@ func askAboutImage[T any](ctx context.Context, c *Client, machineID string, u un
 	return result, nil
 }
 
-// FindVolumes implements [VolumeInspector]. If the server cannot look, the error matches [errors.ErrUnsupported].
+// FindVolumes tells for absolute paths and names of Podman's volumes whether a machine has them.
+//
+// If the server cannot look, the error matches [errors.ErrUnsupported].
 func (c *Client) FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error) {
 	found, err := get[map[string]unit.VolumePresence](ctx, c, "machines/"+url.PathEscape(machineID)+"/volumes", url.Values{"name": names})
 	return found, explainInspection(err)
@@ -87,7 +78,7 @@ func explainInspection(err error) error {
 const noInspector = "this server cannot look at the machines"
 
 func (s *Server) readImageVolumes(w http.ResponseWriter, r *http.Request, name string) error {
-	inspector, ok := s.cfg.Images.(VolumeInspector)
+	inspector, ok := s.cfg.Backend.Images.(backend.VolumeInspector)
 	if !ok {
 		return failure(http.StatusNotImplemented, noInspector)
 	}
@@ -100,7 +91,7 @@ func (s *Server) readImageVolumes(w http.ResponseWriter, r *http.Request, name s
 }
 
 func (s *Server) readImageCheck(w http.ResponseWriter, r *http.Request, name string) error {
-	inspector, ok := s.cfg.Images.(CheckInspector)
+	inspector, ok := s.cfg.Backend.Images.(backend.CheckInspector)
 	if !ok {
 		return failure(http.StatusNotImplemented, noInspector)
 	}
@@ -129,7 +120,7 @@ func readContainer(r *http.Request, name string) (u unit.Unit, machineID string,
 }
 
 func (s *Server) findVolumes(w http.ResponseWriter, r *http.Request, machineID string) error {
-	inspector, ok := s.cfg.Images.(VolumeInspector)
+	inspector, ok := s.cfg.Backend.Images.(backend.VolumeInspector)
 	if !ok {
 		return failure(http.StatusNotImplemented, noInspector)
 	}

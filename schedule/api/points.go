@@ -15,12 +15,6 @@ import (
 // backupListLimit is the time for which a request waits for the repository.
 const backupListLimit = 20 * time.Second
 
-// BackupSource reads the repository of the backups.
-type BackupSource interface {
-	// Backups returns a point for each backup that a restore of the group may take.
-	Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error)
-}
-
 // PointList has the recovery points of a volume group.
 type PointList struct {
 	// Points are sorted, newest first.
@@ -68,12 +62,12 @@ func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) er
 
 // readBackups returns nil only with an error.
 func (s *Server) readBackups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error) {
-	if s.cfg.Backups == nil {
+	if s.cfg.Backend.Backups == nil {
 		return nil, errors.New("this machine does not read the repository")
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, backupListLimit, errors.New("timeout: the repository does not answer"))
 	defer cancel()
-	all, err := s.cfg.Backups.Backups(ctx, g)
+	all, err := s.cfg.Backend.Backups.Backups(ctx, g)
 	if err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)
 	}

@@ -23,6 +23,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -65,24 +66,16 @@ type ServerConfig struct {
 	// Journal is the source of log lines. Default: requests for journals fail with
 	// status 501.
 	Journal JournalSource
-	// Images pulls images. Default: such requests fail with status 501.
-	Images ImageSource
 	// Loader takes archives of images. Default: such requests fail with status 501.
 	Loader ImageLoader
-	// Builder builds images. Default: such requests fail with status 501.
-	Builder Builder
-	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
-	Runner unit.Runner
-	// Archives exports and imports volumes. Default: such requests fail with status 501.
-	Archives VolumeArchiver
-	// Backups lists the backups of a volume group. Default: its recovery points have only the last one.
-	Backups BackupSource
 	// Executor runs commands in units. Default: such requests fail with status 501.
 	Executor Executor
 	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
 	Findings FindingSource
 	// Outdated is asked before each read of states. Default: a state counts until it expires.
 	Outdated OutdatedSource
+	// Backend is opaque. Package fleet sets it. Default: requests for images, builds and archives fail with status 501.
+	Backend backend.Sources
 	// Metrics handles requests for /metrics. Default: status 404.
 	Metrics http.Handler
 	// Token must be in each request over TCP: "Authorization: Bearer TOKEN". Requests over a

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/builds"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -51,9 +52,9 @@ func inWorkshop(t *testing.T, test func(w *workshop)) {
 	})
 }
 
-func (w *workshop) serve(builder api.Builder) {
+func (w *workshop) serve(builder backend.Builder) {
 	var err error
-	w.server, err = api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w.world, Builder: builder})
+	w.server, err = api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w.world, Builder: builder}})
 	w.ok(err)
 	w.client, err = w.server.Client(api.ClientConfig{})
 	w.ok(err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -89,7 +90,7 @@ func (levelBeforeDefaults) Level() int { return 6 }
 
 func TestAnOlderClusterGetsNoDefaults(t *testing.T) {
 	simulate(t, func(w *world) {
-		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: levelBeforeDefaults{}})), Images: w})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: levelBeforeDefaults{}})), Backend: backend.Sources{Images: w}})
 		w.ok(err)
 		listener := pipes{w.Context(), make(chan net.Conn)}
 		go server.Serve(w.Context(), listener)

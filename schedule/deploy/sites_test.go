@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -243,7 +244,7 @@ func (f *siteFinding) Findings(context.Context) ([]record.Finding, error) {
 func (w *world) serveFindings(source api.FindingSource) (stop func()) {
 	w.enableServices(nil)
 	w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
-	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w, Findings: source})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}, Findings: source})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go server.Serve(w.Context(), listener)

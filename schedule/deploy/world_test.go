@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -92,7 +93,7 @@ func simulate(t *testing.T, test func(w *world)) {
 			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{}, images: newImages(),
 			readOnly: map[string]bool{}, storage: storage{copies: map[place]dataCopy{}},
 		}
-		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Images: w})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}})
 		w.ok(err)
 		listener := pipes{t.Context(), make(chan net.Conn)}
 		go server.Serve(t.Context(), listener)

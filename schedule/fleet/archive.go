@@ -7,7 +7,7 @@ import (
 	"io"
 )
 
-// archiver is the api.VolumeArchiver of a machine. It passes the volumes of other machines on to their API.
+// archiver is the backend.VolumeArchiver of a machine. It passes the volumes of other machines on to their API.
 type archiver struct{ *Fleet }
 
 func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.Writer) error {

@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/builds"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -25,13 +25,13 @@ import (
 // buildSweepInterval is the time between two calls of SweepBuilds.
 const buildSweepInterval = time.Hour
 
-// builder is the api.Builder of a machine. It passes a build on if another machine suits it better.
+// builder is the backend.Builder of a machine. It passes a build on if another machine suits it better.
 type builder struct {
 	*Fleet
 }
 
 // newBuilder returns nil if a built image could not reach the other machines, or could not be recorded.
-func (f *Fleet) newBuilder() api.Builder {
+func (f *Fleet) newBuilder() backend.Builder {
 	if f.podman != nil && f.cfg.ShareImages && f.cfg.BuildStore != nil {
 		return builder{f}
 	}

@@ -47,6 +47,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/pool"
@@ -234,10 +235,15 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
-		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
-		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
-		Builder:  f.newBuilder(),
-		Backups:  backupLister{f},
+		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f,
+		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Executor: executor{f}, Logger: log,
+		Backend: backend.Sources{
+			Images:   puller{f},
+			Builder:  f.newBuilder(),
+			Runner:   cfg.Runner,
+			Archives: archiver{f},
+			Backups:  backupLister{f},
+		},
 		Loader:   imageLoader{f},
 		Outdated: outdated.Source(f.findOutdated),
 		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),

@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -25,11 +26,11 @@ import (
 const lookLimit = 20 * time.Second
 
 var _ interface {
-	api.VolumeInspector
-	api.CheckInspector
+	backend.VolumeInspector
+	backend.CheckInspector
 } = puller{}
 
-// ImageCheck implements [api.CheckInspector].
+// ImageCheck implements [backend.CheckInspector].
 func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, defaulted []string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookLimit)
 	defer cancel()
@@ -52,7 +53,7 @@ func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, def
 	return friend.Of(runner).ImageCheck(ctx, u, unit.SupplyOptions{Images: images}, defaulted)
 }
 
-// ImageVolumes implements [api.VolumeInspector].
+// ImageVolumes implements [backend.VolumeInspector].
 func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, prepare bool) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
@@ -150,7 +151,7 @@ func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next record.U
 	return f.cfg.records().RecordVolumes(ctx, layout, next.Name, self.ID)
 }
 
-// FindVolumes implements [api.VolumeInspector].
+// FindVolumes implements [backend.VolumeInspector].
 func (f puller) FindVolumes(ctx context.Context, machine string, names []string) (map[string]unit.VolumePresence, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookLimit)
 	defer cancel()

@@ -133,7 +133,7 @@ func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
 	return groups.Of(volume, f.cfg.Machine.ID).ID, err
 }
 
-// backupLister implements api.BackupSource.
+// backupLister implements backend.BackupSource.
 type backupLister struct{ *Fleet }
 
 func (f backupLister) Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error) {
