@@ -59,3 +59,13 @@ func TestAnUnknownCodeIsClosed(t *testing.T) {
 		}
 	}
 }
+
+func TestNoReasonThatMayQuoteAFileIsPublic(t *testing.T) {
+	quoting := []string{UnitNoStandby, UnitKeepsFailing, UnitNotDrained, UnitNotReturned, RolloutFailed, UnitChanging}
+	for code, traits := range table {
+		isAboutLoad := ID{Code: code}.Fault().Code == UnitDown && !traits.IsWrongData
+		if (isAboutLoad || slices.Contains(quoting, code)) && traits.Public != Summary {
+			t.Errorf("%s: got the disclosure %d, want Summary", code, traits.Public)
+		}
+	}
+}

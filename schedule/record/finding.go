@@ -18,10 +18,12 @@ type Finding struct {
 
 	// Unit, Text and Reason are the parts of [Finding.Message]. Text is the summary. Unit is set if Text is about
 	// a unit that it does not name. Reason has the words that may quote a unit file, so the page hides it from
-	// readers without a login. JSON has the whole message as its text, and so has a finding from the API.
+	// readers without a login.
 	Unit   string `json:"-"`
 	Text   string `json:"text"`
 	Reason string `json:"-"`
+	// IsJoined is true if Text is the whole message. JSON has only that, so each finding from the API is joined.
+	IsJoined bool `json:"-"`
 	// Advice is the next step, for an operator who has the programs strake and fleetctl.
 	Advice string `json:"advice,omitempty"`
 	// Problem is false for a warning.
@@ -47,6 +49,13 @@ func (f Finding) MarshalJSON() ([]byte, error) {
 	type plain Finding
 	f.Text = f.Message()
 	return json.Marshal(plain(f))
+}
+
+// UnmarshalJSON sets IsJoined.
+func (f *Finding) UnmarshalJSON(data []byte) error {
+	type plain Finding
+	*f = Finding{IsJoined: true}
+	return json.Unmarshal(data, (*plain)(f))
 }
 
 // FindingCode is the kind of a finding, such as "backup-old". The page docs/findings.md lists each

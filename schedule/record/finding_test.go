@@ -23,5 +23,9 @@ func TestTheJSONOfAFindingHasTheWholeMessage(t *testing.T) {
 		if got, err := json.Marshal(f); err != nil || string(got) != want {
 			t.Errorf("got %s, %v, want %s", got, err, want)
 		}
+		var read record.Finding
+		if err := json.Unmarshal([]byte(want), &read); err != nil || !read.IsJoined || read.Text != f.Message() {
+			t.Errorf("from %s: got %+v, %v, want the whole message as a joined text", want, read, err)
+		}
 	}
 }

@@ -51,6 +51,9 @@ func publicPart(n record.Finding) record.Finding {
 	case code.Whole:
 		return n
 	case code.Summary:
+		if n.IsJoined { // its text may have the reason
+			break
+		}
 		if n.Reason != "" {
 			n.Reason = hiddenReason
 		}

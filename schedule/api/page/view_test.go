@@ -64,6 +64,7 @@ func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
 			s.Findings = append(s.Findings, record.Finding{Code: code, Text: "hunter2", Reason: "hunter2", Advice: "hunter2", Problem: true})
 		}
 		s.Findings = append(s.Findings, record.Finding{Code: "data-missing", Text: "waits", Reason: "/srv is missing", Problem: true})
+		s.Findings = append(s.Findings, record.Finding{Code: "rollout-failed", Text: "from the API: hunter2", IsJoined: true})
 		s.Machines = []page.Machine{{ID: "m1", Name: "attic", Problems: []record.Finding{{Code: "of-a-later-version", Text: "hunter2"}}}}
 		return s
 	}
