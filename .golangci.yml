@@ -107,7 +107,7 @@ linters:
         pure:
           list-mode: strict
           files: ["${base-path}/kv/*.go", "${base-path}/kv/memory/*.go", "${base-path}/schedule/*.go", "${base-path}/unit/*.go", "!$test"]
-          allow: [$gostd, github.com/strakeproject/strake, github.com/strakeproject/strake/internal/level$, github.com/strakeproject/strake/internal/plaintext$]
+          allow: [$gostd, github.com/strakeproject/strake, github.com/strakeproject/strake/internal/level$, github.com/strakeproject/strake/internal/plaintext$, github.com/strakeproject/strake/internal/spelling$]
           deny:
             - {pkg: github.com/strakeproject/strake/internal, desc: no I/O here}
             - {pkg: os, desc: no I/O here}

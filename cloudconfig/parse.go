@@ -14,8 +14,8 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
+	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/internal/yamllimit"
-	"github.com/strakeproject/strake/unit"
 )
 
 // Parse parses a cloud-config. It omits invalid values and returns the rest; the Config is
@@ -529,7 +529,7 @@ func (d *decoder) suggest(path, key string, fields []field) string {
 	for _, f := range fields {
 		known = append(known, f.key)
 	}
-	meant := unit.Suggest(key, known)
+	meant := spelling.Suggest(key, known)
 	switch {
 	case meant != "":
 		return `did you mean "` + meant + `"?`

@@ -1,7 +1,6 @@
 package unit
 
 import (
-	"slices"
 	"strconv"
 	"time"
 
@@ -10,21 +9,6 @@ import (
 
 // maxCopies is the largest value of Copies=.
 const maxCopies = 9
-
-// WithoutCopies returns a file without Copies= and Failover=. If it has neither, the result is f itself.
-func WithoutCopies(f *File) *File {
-	return without(f, func(key string) bool { return key == "Copies" || key == "Failover" })
-}
-
-// without returns a file without some options of [X-Fleet], or f itself if it has none of them.
-func without(f *File, match func(key string) bool) *File {
-	isMatch := func(o Option) bool { return o.Section == fleetSection && match(o.Name) }
-	if f == nil || !slices.ContainsFunc(f.options, isMatch) {
-		return f
-	}
-	rest, _ := NewFile(slices.DeleteFunc(f.Options(), isMatch)) // the options are from a valid file
-	return rest
-}
 
 // checkCopiesLevel refuses Copies=0 while some machines would take it for an invalid value.
 func checkCopiesLevel(f *File, clusterLevel int) error {

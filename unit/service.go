@@ -55,13 +55,6 @@ const (
 	DefaultDrainTimeout = 30 * time.Second
 )
 
-// WithoutServices returns a file without AtMostOnce=, Expose=, Host=, DrainTimeout= and AllowFrom=. If it has
-// none of them, the result is f itself.
-func WithoutServices(f *File) *File {
-	keys := []string{"AtMostOnce", "Expose", "Host", "DrainTimeout", "AllowFrom"}
-	return without(f, func(key string) bool { return slices.Contains(keys, key) })
-}
-
 func (r *optionReader) expose(o *Options) {
 	for _, v := range r.newFields("Expose") {
 		route, err := parseExpose(v.text)

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -40,7 +41,7 @@ func NewDestroyPlan(ctx context.Context, client *api.Client, application string)
 	p, byName := &Plan{}, c.applications()
 	if delete(byName, ""); byName[application] == nil {
 		err = fmt.Errorf("application %q does not exist", application)
-		if meant := unit.Suggest(application, slices.Sorted(maps.Keys(byName))); meant != "" {
+		if meant := spelling.Suggest(application, slices.Sorted(maps.Keys(byName))); meant != "" {
 			err = fmt.Errorf("%w, did you mean %q?", err, meant)
 		}
 		return nil, err

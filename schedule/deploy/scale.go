@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -164,7 +165,7 @@ func (c cluster) findTemplate(arg string) (record.Unit, error) {
 	case len(found) == 1:
 		return c.units[found[0]], nil
 	}
-	if meant := unit.Suggest(n.Prefix(), templates); meant != "" && meant != n.Prefix() {
+	if meant := spelling.Suggest(n.Prefix(), templates); meant != "" && meant != n.Prefix() {
 		advice = fmt.Sprintf("did you mean %q?", meant)
 	}
 	missing := n.Prefix() + "@"

@@ -6,8 +6,9 @@ import (
 	"slices"
 
 	"github.com/alecthomas/kong"
+
 	"github.com/strakeproject/strake/cmd/internal/goflags"
-	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/internal/spelling"
 )
 
 // normalise converts a command line of etcdctl 3.4 to the form that kong expects: the command,
@@ -107,7 +108,7 @@ func unknownCommand(node *kong.Node, name string) error {
 	for _, c := range node.Children {
 		known = append(known, c.Name)
 	}
-	if meant := unit.Suggest(name, known); meant != "" {
+	if meant := spelling.Suggest(name, known); meant != "" {
 		return fmt.Errorf("%w\ndid you mean %q?", err, meant)
 	}
 	return err

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -205,7 +206,7 @@ func CheckServices(name string, f *unit.File, units []record.Unit, machines []re
 func CheckAllowFrom(name string, f *unit.File) error {
 	o, warnings, _ := unit.ParseOptions(name, f) // the caller has checked the file
 	for _, w := range warnings {
-		if w.Key == "AllowFrom" || o.Routes != nil && unit.Suggest(w.Key, []string{"AllowFrom"}) != "" {
+		if w.Key == "AllowFrom" || o.Routes != nil && spelling.Suggest(w.Key, []string{"AllowFrom"}) != "" {
 			return &unit.OptionError{Key: w.Key, Line: w.Line, Reason: w.Text}
 		}
 	}

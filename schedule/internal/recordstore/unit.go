@@ -134,8 +134,8 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
 func objectOf(name string, f *unit.File, services, copies bool, p stored.Provenance) (string, error) {
-	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && unit.WithoutServices(f) != f, Provenance: p}
-	o.Copies = copies && unit.WithoutCopies(f) != f
+	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && withoutServices(f) != f, Provenance: p}
+	o.Copies = copies && withoutCopies(f) != f
 	u, _, err := unitfile.Read(name, o.effective(f), unitfile.Estimate)
 	if err != nil {
 		return "", &record.InvalidError{Err: err}
@@ -147,12 +147,12 @@ func objectOf(name string, f *unit.File, services, copies bool, p stored.Provena
 // effective returns the part of a unit's file from which its options come.
 func (o unitObject) effective(f *unit.File) *unit.File {
 	if !o.Copies {
-		f = unit.WithoutCopies(f)
+		f = withoutCopies(f)
 	}
 	if o.Services {
 		return f
 	}
-	return unit.WithoutServices(f)
+	return withoutServices(f)
 }
 
 // SetDesiredState changes the desired state of a unit. For a template only Inactive is
