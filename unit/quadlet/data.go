@@ -77,7 +77,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 		gid, _ := strconv.Atoi(cmp.Or(group, p.Get("Group")))
 		for _, m := range b.Mounts(p) {
 			if podman.IsRelative(m.Source) && uid != 0 {
-				users[path.Clean(p.Expand(m.Source))] = bundlefile.Owner{uid, gid}
+				users[path.Clean(p.Expand(m.Source))] = bundlefile.Owner{UID: uid, GID: gid}
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 		if rest, ok := strings.CutPrefix(podman.Relative(name)+"/", source+"/"); ok {
 			m := cmp.Or(b.modes[name], bundlefile.DefaultMode(isDir))
 			if a := b.account; a.Name != "" { // as in the owner's own folder
-				m.Owner = cmp.Or(m.Owner, bundlefile.Owner{a.UIDs[0].First, a.GIDs[0].First})
+				m.Owner = cmp.Or(m.Owner, bundlefile.Owner{UID: a.UIDs[0].First, GID: a.GIDs[0].First})
 			}
 			for dir := name; dir != "."; dir = path.Dir(dir) {
 				m.Owner = cmp.Or(m.Owner, users[dir])
@@ -124,7 +124,7 @@ func isLeftOut(folder string, content map[string]shipped) bool {
 type version struct{ Hash, Mode, Unit string }
 
 func (s shipped) version() version {
-	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.Bits, s.Uid, s.Gid), s.unit}
+	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.Bits, s.UID, s.GID), s.unit}
 }
 
 // dataDir is the open Config.DataDir.

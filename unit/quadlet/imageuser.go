@@ -36,7 +36,7 @@ func userOfService(ctx context.Context, b unpacked, pinned map[string]string) (b
 	user, group, _ := strings.Cut(cmp.Or(p.Get("User"), image.User), ":")
 	gid, _ := strconv.Atoi(group) // the files need no named group
 	if uid, err := strconv.Atoi(user); err == nil {
-		return bundlefile.Owner{uid, gid}, nil
+		return bundlefile.Owner{UID: uid, GID: gid}, nil
 	}
 	if user == "" || user == "root" || os.Geteuid() != 0 {
 		return bundlefile.Owner{}, nil
@@ -77,7 +77,7 @@ func findInPasswd(passwd []byte, user string) bundlefile.Owner {
 		if len(fields) < 3 || fields[0] != user {
 			continue
 		}
-		if _, err := fmt.Sscanf(fields[2], "%d:%d", &o.Uid, &o.Gid); err == nil {
+		if _, err := fmt.Sscanf(fields[2], "%d:%d", &o.UID, &o.GID); err == nil {
 			return o
 		}
 	}

@@ -144,7 +144,8 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet config: %w", err)
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
-	r.images, r.listed.turn = map[string]map[string]string{}, make(chan struct{}, 1)
+	r.images = map[string]map[string]string{}
+	r.listed.turn = make(chan struct{}, 1)
 	r.started = make(chan struct{}, 1)
 	r.salt = rand.Text()
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}

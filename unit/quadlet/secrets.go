@@ -126,7 +126,7 @@ func (w *secretRewriter) add(file string, settings map[string]string, hasUserNS 
 func writeSecrets(copies []secretCopy, values map[string][]byte) (err error) {
 	for _, c := range copies {
 		if values[c.Secret] != nil {
-			err = errors.Join(err, os.MkdirAll(filepath.Dir(c.Path), 0o755), replaceFile(c.Path, values[c.Secret], bundlefile.Mode{c.Mode, bundlefile.Owner{c.UID, c.GID}}))
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(c.Path), 0o755), replaceFile(c.Path, values[c.Secret], bundlefile.Mode{Bits: c.Mode, Owner: bundlefile.Owner{UID: c.UID, GID: c.GID}}))
 		}
 	}
 	return err

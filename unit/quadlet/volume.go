@@ -160,7 +160,7 @@ func inspectPodmanVolume(ctx context.Context, name string) (path string, s volum
 		if info, err := os.Stat(v.Mountpoint); err == nil { // else reading the files fails
 			o = bundlefile.OwnerOf(info)
 		}
-		s.Options = fmt.Sprintf("uid=%d,gid=%d", o.Uid, o.Gid)
+		s.Options = fmt.Sprintf("uid=%d,gid=%d", o.UID, o.GID)
 	}
 	return v.Mountpoint, s, nil
 }

@@ -40,7 +40,7 @@ type Mode struct {
 	Owner
 }
 
-type Owner struct{ Uid, Gid int }
+type Owner struct{ UID, GID int }
 
 func DefaultMode(isDir bool) Mode {
 	if isDir {
@@ -73,7 +73,7 @@ func (m Modes) Options() (options []podman.Option) {
 		if v.Bits.IsDir() {
 			key = "Directory"
 		}
-		options = append(options, podman.Option{Section: ModesSection, Name: key, Value: fmt.Sprintf(modeFormat, name, v.Bits.Perm(), v.Uid, v.Gid)})
+		options = append(options, podman.Option{Section: ModesSection, Name: key, Value: fmt.Sprintf(modeFormat, name, v.Bits.Perm(), v.UID, v.GID)})
 	}
 	return options
 }
@@ -83,7 +83,7 @@ func ReadModes(f *unit.File) Modes {
 	for key, kind := range map[string]fs.FileMode{"File": 0, "Directory": fs.ModeDir} {
 		for _, line := range f.Values(ModesSection, key) {
 			name, v := "", Mode{}
-			if _, err := fmt.Sscanf(line, modeFormat, &name, &v.Bits, &v.Uid, &v.Gid); err == nil {
+			if _, err := fmt.Sscanf(line, modeFormat, &name, &v.Bits, &v.UID, &v.GID); err == nil {
 				m[name] = Mode{kind | v.Bits.Perm(), v.Owner}
 			}
 		}
@@ -95,7 +95,7 @@ func ReadModes(f *unit.File) Modes {
 func InlineFile(p podman.Part, name string) (text string, m Mode, ok bool) {
 	for _, value := range p.Values(ModesSection, "Inline") {
 		file, v := "", Mode{}
-		if _, err := fmt.Sscanf(value, modeFormat, &file, &v.Bits, &v.Uid, &v.Gid); err == nil && file == name {
+		if _, err := fmt.Sscanf(value, modeFormat, &file, &v.Bits, &v.UID, &v.GID); err == nil && file == name {
 			m, ok = Mode{v.Bits.Perm(), v.Owner}, true
 		}
 	}
@@ -121,7 +121,7 @@ func (m Modes) Filesystem(files map[string]string) fstest.MapFS {
 // Apply sets the mode of a file. Only root can set the owner.
 func (m Mode) Apply(root *os.Root, name string) error {
 	if m.setsOwner() {
-		if err := root.Lchown(name, m.Uid, m.Gid); err != nil {
+		if err := root.Lchown(name, m.UID, m.GID); err != nil {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func (m Mode) setsOwner() bool { return m.Owner != (Owner{}) && os.Geteuid() == 
 func (m Mode) Options() atomicfile.Options {
 	o := atomicfile.Options{Mode: m.Bits.Perm(), Temp: ".new"}
 	if m.setsOwner() {
-		o.Owner = &atomicfile.Owner{UID: m.Uid, GID: m.Gid}
+		o.Owner = &atomicfile.Owner{UID: m.UID, GID: m.GID}
 	}
 	return o
 }
