@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/readiness"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -42,8 +43,7 @@ func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
 // It returns Run.Heals. Rollouts and moves judge their units themselves.
 func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) int {
 	h, now := r.history(u.Name), time.Now()
-	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != record.MovePending && u.Move.Phase != record.MovePreparing ||
-		u.RollingOut() && u.Rollout.State != record.RolloutPending
+	isOnTrial := planned.IsOnTrial(u.Unit)
 	isHeld := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
 	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != record.Launched || isHeld {
 		h.illness = illness{}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -285,16 +286,10 @@ func (r *rollouts) mayBegin(m record.Move) bool {
 	return true
 }
 
-func isMoving(u record.Unit) bool { return u.Move != nil && u.Move.Phase != record.MovePending }
-
-func isBusy(u record.Unit) bool {
-	return isMoving(u) || u.RollingOut() && u.Rollout.State != record.RolloutPending
-}
-
 func (r *rollouts) isGroupBusy(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
-		return other.Held || isBusy(other)
+		return other.Held || planned.IsBusy(other)
 	})
 }
 

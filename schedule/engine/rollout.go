@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
@@ -187,7 +188,7 @@ func (r *rollouts) survey() {
 	r.layout = r.cache.LayoutOf(r.units)
 	r.jobs = r.findRunningJobs()
 	for _, u := range r.units {
-		if isBusy(u) {
+		if planned.IsBusy(u) {
 			r.busy[groupOf(u)]++
 		}
 	}
@@ -248,7 +249,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 			pending = append(pending, u)
 		}
 		now, _ := r.cache.Unit(u.Name)
-		if isMoving(now) {
+		if planned.IsMoving(now) {
 			unavailable[u.Name] = down
 			continue
 		}

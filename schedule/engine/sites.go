@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -368,7 +369,7 @@ func hasRolloutMove(u record.Unit) bool { return u.Move != nil && awaitsMove(u, 
 // isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
 func (r *rollouts) isRestarting(u record.Unit) bool {
 	isDown := func(v record.Verdict) bool { return !trial.Works(v) }
-	return isBusy(u) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
+	return planned.IsBusy(u) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
 }
 
 // backendsOnTrial returns the backends of a site that have answered before. If units of the trial serve the

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -108,11 +109,8 @@ func (v *view) rolloutsAround(u record.Unit) []record.Unit {
 
 // isReplaced reports whether a rollout or a move that concerns a unit is under way.
 func (v *view) isReplaced(u record.Unit) bool {
-	hasBegun := func(other record.Unit) bool {
-		return other.RollingOut() && other.Rollout.State != record.RolloutPending
-	}
-	isMoved := func(m record.Move) bool { return stops(m, u.Name) }
-	return slices.ContainsFunc(v.rolloutsAround(u), hasBegun) || slices.ContainsFunc(v.Moves(), isMoved)
+	isMoved := func(m record.Move) bool { return planned.Stops(m, u.Name) }
+	return slices.ContainsFunc(v.rolloutsAround(u), planned.HasBegunRollout) || slices.ContainsFunc(v.Moves(), isMoved)
 }
 
 // isRolledBack reports whether a unit is about to stop, and a rollout that concerned it has failed.
@@ -122,21 +120,6 @@ func (v *view) isRolledBack(u record.Unit) bool {
 	}
 	hasFailed := func(other record.Unit) bool { return other.Rollout.State == record.RolloutFailed }
 	return slices.ContainsFunc(v.States(u.Name), isLeaving) && slices.ContainsFunc(v.rolloutsAround(u), hasFailed)
-}
-
-// stops reports whether a move has a unit down that has worked before.
-func stops(m record.Move, name string) bool {
-	isKept := slices.Contains(m.Keeps, name)
-	isMoved := slices.Contains(m.Units, name) && m.Cause != record.MoveHeal
-	isConcerned := isKept || isMoved
-	if !isConcerned || m.Cause == record.MoveFailover {
-		return false
-	}
-	switch m.Phase {
-	case record.MoveStopping, record.MoveCopying, record.MoveStarting, record.MoveReturning, record.MoveRestoring:
-		return true
-	}
-	return false
 }
 
 // mayReturn reports whether a unit is on its way. A server that has just started fails its first checks.
