@@ -43,7 +43,6 @@ func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
 // It returns Run.Heals. Rollouts and moves judge their units themselves.
 func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) int {
 	h, now := r.history(u.Name), time.Now()
-	isOnTrial := planned.IsOnTrial(u.Unit)
 	isHeld := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
 	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != record.Launched || isHeld {
 		h.illness = illness{}
@@ -77,7 +76,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 		}
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
-	if !isOnTrial {
+	if !planned.Any(u.Unit, planned.Work.SuspendsHealing) {
 		r.treat(ctx, u, rec, v)
 	}
 	return h.heals

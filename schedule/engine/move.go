@@ -289,7 +289,7 @@ func (r *rollouts) mayBegin(m record.Move) bool {
 func (r *rollouts) isGroupBusy(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
-		return other.Held || planned.IsBusy(other)
+		return other.Held || planned.Any(other, planned.Work.Occupies)
 	})
 }
 

@@ -188,7 +188,7 @@ func (r *rollouts) survey() {
 	r.layout = r.cache.LayoutOf(r.units)
 	r.jobs = r.findRunningJobs()
 	for _, u := range r.units {
-		if planned.IsBusy(u) {
+		if planned.Any(u, planned.Work.Occupies) {
 			r.busy[groupOf(u)]++
 		}
 	}
@@ -249,7 +249,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 			pending = append(pending, u)
 		}
 		now, _ := r.cache.Unit(u.Name)
-		if planned.IsMoving(now) {
+		if planned.OfMove(now.Move).Occupies() {
 			unavailable[u.Name] = down
 			continue
 		}

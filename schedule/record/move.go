@@ -282,9 +282,3 @@ func (m Move) Locks(volume, machine string) bool {
 }
 
 func (m Move) HasUnit(unit string) bool { return slices.Contains(m.Units, unit) }
-
-// StopsUnitsOnPurpose reports whether the move has begun to stop its units, and is no answer to a fault.
-func (m Move) StopsUnitsOnPurpose() bool {
-	hasBegun := m.Phase != MovePending && m.Phase != MovePreparing && m.Phase != MoveOverlapping
-	return hasBegun && m.Cause != MoveHeal && !m.IsRecovery()
-}

@@ -1,4 +1,4 @@
-// Package planned has the rules about rollouts and moves that are under way.
+// Package planned says what a rollout or a move that is under way means for a unit. It does no I/O, and reads no clock.
 package planned
 
 import (
@@ -8,69 +8,143 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
+// Work is a rollout, a rollback or a move. The zero value is no work. The answers to its questions depend on the stage:
+//
+//	              Occupies   SuspendsHealing   HoldsRequests   ExcusesProblem
+//	pending
+//	preparing     yes
+//	overlapping   yes        yes
+//	stopped       yes                          yes             yes
+//	onTrial       yes        yes               yes             yes
+//	restoring     yes        yes               yes             only a start
+//	rolledBack                                                 only a start
+//
+// Work that answers a fault excuses no problem, because the operator must see the fault. It may still hold requests,
+// because a visitor prefers a short wait to an error.
+type Work struct {
+	// Cause is that of a move. A rollout has [record.MoveRollout], or [Rollback] after its failure.
+	Cause record.MoveCause
+	// Units are the subject of the work. Keeps may go down with them.
+	Units, Keeps []string
+
+	stage   stage
+	changed time.Time // see IsTimed
+}
+
+// Rollback is the cause of the work that follows a failed rollout.
+const Rollback record.MoveCause = "rollback"
+
+// stage is the progress of Work. The order counts.
+type stage int
+
+const (
+	none stage = iota
+	requested
+	pending
+	preparing
+	overlapping // a second copy is on trial, and the first one still runs
+	stopped
+	onTrial    // the engine acts on a failure
+	restoring  // the units start where they were, and a failure is the result
+	rolledBack // the old file is back, and the engine has no further step
+)
+
+var stageOfPhase = map[record.MovePhase]stage{
+	record.MoveRequested:   requested,
+	record.MovePending:     pending,
+	record.MovePreparing:   preparing,
+	record.MoveOverlapping: overlapping,
+	record.MoveStopping:    stopped,
+	record.MoveCopying:     stopped,
+	record.MoveReturning:   stopped,
+	record.MoveStarting:    onTrial,
+	record.MoveRestoring:   restoring,
+}
+
+// OfMove returns the work of a move, which may be nil.
+func OfMove(m *record.Move) Work {
+	if m == nil {
+		return Work{}
+	}
+	return Work{Cause: m.Cause, Units: m.Units, Keeps: m.Keeps, stage: stageOfPhase[m.Phase], changed: m.Changed}
+}
+
+// OfRollout returns the work of the last rollout of a unit.
+func OfRollout(u record.Unit) Work {
+	r := u.Rollout
+	if r == nil || r.State == record.RolloutComplete {
+		return Work{}
+	}
+	w := Work{Cause: record.MoveRollout, Units: []string{u.Name}, Keeps: r.Keeps, stage: onTrial, changed: r.Changed}
+	switch r.State {
+	case record.RolloutPending:
+		w.stage = pending
+	case record.RolloutFailed:
+		w.Cause = Rollback
+		if !u.RollingOut() {
+			w.stage = rolledBack
+		}
+	}
+	return w
+}
+
+// Any asks a question about the move and the rollout of a unit, and reports whether one answer is true.
+func Any(u record.Unit, question func(Work) bool) bool {
+	return question(OfMove(u.Move)) || question(OfRollout(u))
+}
+
+// Occupies reports whether the units count against MaxUnavailable, and other work on them must wait.
+func (w Work) Occupies() bool { return w.stage >= preparing && w.stage <= restoring }
+
+// SuspendsHealing reports whether the agent must leave a failing unit alone, because the engine judges it.
+func (w Work) SuspendsHealing() bool {
+	return w.stage == overlapping || w.stage == onTrial || w.stage == restoring
+}
+
+// HoldsRequests reports whether the proxy lets requests wait for a unit: it has worked before, and the work has it down.
+func (w Work) HoldsRequests(unit string) bool {
+	switch {
+	case w.stage < stopped || w.stage > restoring:
+		return false
+	case w.Cause == record.MoveFailover: // the units went down with their machine
+		return false
+	case w.Cause == record.MoveHeal:
+		return slices.Contains(w.Keeps, unit)
+	}
+	return slices.Contains(w.Units, unit) || slices.Contains(w.Keeps, unit)
+}
+
+// IsTimed reports whether each write of the work's record carries its time. Only such work can excuse a problem.
+func (w Work) IsTimed() bool {
+	answersFault := w.Cause == record.MoveHeal || record.Move{Cause: w.Cause}.IsRecovery()
+	return !answersFault && (w.stage == requested || w.stage >= stopped)
+}
+
 // stopPatience is the time for which planned work may wait for a stop, apart from the unit's DrainTimeout.
 const stopPatience = 3 * time.Minute
 
-// Work is a rollout, a rollback or a move that is under way.
-type Work struct {
-	Name  string // such as "rollout"
-	Unit  string
-	Keeps []string // may go down with the unit
-	// IsJudged is true if the engine acts on a failure. Otherwise the failure is the result.
-	IsJudged bool
-}
-
-// On returns the planned work on a unit. Work whose record has not changed for too long is stuck, and does not count.
-func On(u record.Unit, now time.Time) (_ Work, isRunning bool) {
-	w := Work{Unit: u.Name}
-	var changed time.Time
-	switch r, m := u.Rollout, u.Move; {
-	case m != nil && m.StopsUnitsOnPurpose():
-		w.Name = string(m.Cause)
-		w.IsJudged = m.Phase != record.MoveRestoring
-		w.Keeps = m.Keeps
-		changed = m.Changed
-	case r != nil && r.State == record.RolloutUpdating:
-		w.Name = "rollout"
-		w.IsJudged = true
-		w.Keeps = r.Keeps
-		changed = r.Changed
-	case r != nil && r.State == record.RolloutFailed:
-		w.Name = "rollback"
-		w.IsJudged = u.RollingOut()
-		w.Keeps = r.Keeps
-		changed = r.Changed
+// Excusing returns the work on a unit that may excuse problems now. Work whose record has not changed for too long is
+// stuck, and does not count.
+func Excusing(u record.Unit, now time.Time) (_ Work, exists bool) {
+	w := OfMove(u.Move)
+	if !w.IsTimed() {
+		w = OfRollout(u)
 	}
 	limit := u.Options.DrainTimeout + stopPatience + u.StartLimit()
-	return w, now.Before(changed.Add(limit))
+	return w, w.IsTimed() && now.Before(w.changed.Add(limit))
 }
 
-// Stops reports whether a move has a unit down that has worked before.
-func Stops(m record.Move, name string) bool {
-	isKept := slices.Contains(m.Keeps, name)
-	isMoved := slices.Contains(m.Units, name) && m.Cause != record.MoveHeal
-	isConcerned := isKept || isMoved
-	if !isConcerned || m.Cause == record.MoveFailover {
-		return false
-	}
-	switch m.Phase {
-	case record.MoveStopping, record.MoveCopying, record.MoveStarting, record.MoveReturning, record.MoveRestoring:
+// ExcusesProblem reports whether a verdict on an affected unit is a normal step of the work from [Excusing].
+func (w Work) ExcusesProblem(u record.UnitSummary, v record.Verdict, now time.Time) bool {
+	isJudged := w.stage == stopped || w.stage == onTrial
+	switch {
+	case v.OK, v.Kind == record.Starting:
 		return true
+	case v.Kind == record.Unknown, v.Kind == record.Unplaced, v.Cause == record.CauseHung:
+		return false
+	case v.Kind == record.Unhealthy: // a server fails its check until it listens
+		mayBeStarting := !u.IsBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
+		return isJudged || mayBeStarting
 	}
-	return false
-}
-
-func IsMoving(u record.Unit) bool { return u.Move != nil && u.Move.Phase != record.MovePending }
-
-func IsBusy(u record.Unit) bool {
-	return IsMoving(u) || u.RollingOut() && u.Rollout.State != record.RolloutPending
-}
-
-func IsOnTrial(u record.Unit) bool {
-	return u.Move != nil && u.Move.Site() != "" && u.Move.Phase != record.MovePending && u.Move.Phase != record.MovePreparing ||
-		u.RollingOut() && u.Rollout.State != record.RolloutPending
-}
-
-func HasBegunRollout(u record.Unit) bool {
-	return u.RollingOut() && u.Rollout.State != record.RolloutPending
+	return isJudged
 }

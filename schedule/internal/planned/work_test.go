@@ -23,16 +23,16 @@ func answers(u record.Unit) string {
 			yes = append(yes, question)
 		}
 	}
-	w, isRunning := planned.On(u, now)
-	holds := func(name string) bool {
-		return planned.HasBegunRollout(u) || u.Move != nil && planned.Stops(*u.Move, name)
+	ask("occupies", planned.Any(u, planned.Work.Occupies))
+	ask("suspends-healing", planned.Any(u, planned.Work.SuspendsHealing))
+	ask("holds-web", planned.Any(u, func(w planned.Work) bool { return w.HoldsRequests("web") }))
+	ask("holds-db", planned.Any(u, func(w planned.Work) bool { return w.HoldsRequests("db") }))
+	w, exists := planned.Excusing(u, now)
+	excuses := func(kind record.Kind) bool {
+		return exists && w.ExcusesProblem(record.UnitSummary{Unit: u}, record.Verdict{Kind: kind}, now)
 	}
-	ask("occupies", planned.IsBusy(u))
-	ask("suspends-healing", planned.IsOnTrial(u))
-	ask("holds-web", holds("web"))
-	ask("holds-db", holds("db"))
-	ask("excuses-start", isRunning)
-	ask("excuses-failure", isRunning && w.IsJudged)
+	ask("excuses-start", excuses(record.Starting))
+	ask("excuses-failure", excuses(record.Failing))
 	return strings.Join(yes, " ")
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -65,7 +66,7 @@ func (r *Registry) AddMove(ctx context.Context, m record.Move) error {
 // SetMove stores a modified copy of a move, with compare-and-swap. It fails with ErrMoveChanged.
 func (r *Registry) SetMove(ctx context.Context, m record.Move) (err error) {
 	next := moveValue{Move: m}
-	if m.StopsUnitsOnPurpose() && !m.Finished() {
+	if planned.OfMove(&m).IsTimed() {
 		next.Changed = time.Now().UTC()
 	}
 	key, value := r.keys.key(movesDir, m.Key()), encode(next)

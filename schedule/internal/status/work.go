@@ -13,28 +13,21 @@ import (
 
 // This file tells a unit that is down for planned work from a unit that has a problem.
 
-// explains reports whether the verdict on a unit that the work affects is a normal step of that work.
-func explains(w planned.Work, u record.UnitSummary, v record.Verdict, now time.Time) bool {
-	switch {
-	case v.OK, v.Kind == record.Starting:
-		return true
-	case v.Kind == record.Unknown, v.Kind == record.Unplaced, v.Cause == record.CauseHung:
-		return false
-	case v.Kind == record.Unhealthy: // a server fails its check until it listens
-		mayBeStarting := !u.IsBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
-		return w.IsJudged || mayBeStarting
-	}
-	return w.IsJudged
+// excuse is the planned work on one unit, which may explain the problems of others.
+type excuse struct {
+	planned.Work
+	unit string
 }
 
 // excuseWork replaces the Problem of each unit that is down only for planned work with a notice.
 func (o *Overview) excuseWork(now time.Time) {
-	affected := map[string]planned.Work{}
+	affected := map[string]excuse{}
 	for _, u := range o.Units {
-		w, isRunning := planned.On(u.Unit, now)
-		if !isRunning {
+		work, exists := planned.Excusing(u.Unit, now)
+		if !exists {
 			continue
 		}
+		w := excuse{work, u.Name}
 		affected[u.Name] = w
 		for _, name := range w.Keeps {
 			if _, hasOwn := affected[name]; !hasOwn {
@@ -45,13 +38,13 @@ func (o *Overview) excuseWork(now time.Time) {
 	o.addWaitingUnits(affected)
 	for i, u := range o.Units {
 		w, isAffected := affected[u.Name]
-		isUnexplained := func(v record.Verdict) bool { return !explains(w, u, v, now) }
+		isUnexplained := func(v record.Verdict) bool { return !w.ExcusesProblem(u, v, now) }
 		if !isAffected || u.Problem == "" || slices.ContainsFunc(u.Verdicts, isUnexplained) {
 			continue
 		}
-		whose := "its " + w.Name
-		if w.Unit != u.Name {
-			whose = fmt.Sprintf("the %s of %s", w.Name, w.Unit)
+		whose := "its " + string(w.Cause)
+		if w.unit != u.Name {
+			whose = fmt.Sprintf("the %s of %s", w.Cause, w.unit)
 		}
 		o.Units[i].Problem = ""
 		o.Notices = append(o.Notices, record.Finding{
@@ -65,7 +58,7 @@ func (o *Overview) excuseWork(now time.Time) {
 }
 
 // addWaitingUnits adds the Compose services that wait for an affected unit, directly or not.
-func (o *Overview) addWaitingUnits(affected map[string]planned.Work) {
+func (o *Overview) addWaitingUnits(affected map[string]excuse) {
 	for hasGrown := len(affected) > 0; hasGrown; {
 		hasGrown = false
 		for _, u := range o.Units {

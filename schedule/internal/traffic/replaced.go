@@ -109,8 +109,9 @@ func (v *view) rolloutsAround(u record.Unit) []record.Unit {
 
 // isReplaced reports whether a rollout or a move that concerns a unit is under way.
 func (v *view) isReplaced(u record.Unit) bool {
-	isMoved := func(m record.Move) bool { return planned.Stops(m, u.Name) }
-	return slices.ContainsFunc(v.rolloutsAround(u), planned.HasBegunRollout) || slices.ContainsFunc(v.Moves(), isMoved)
+	byRollout := func(other record.Unit) bool { return planned.OfRollout(other).HoldsRequests(u.Name) }
+	byMove := func(m record.Move) bool { return planned.OfMove(&m).HoldsRequests(u.Name) }
+	return slices.ContainsFunc(v.rollouts, byRollout) || slices.ContainsFunc(v.Moves(), byMove)
 }
 
 // isRolledBack reports whether a unit is about to stop, and a rollout that concerned it has failed.
