@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/netboot"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/fleet"
 )
 
 type netbootCmd struct {
@@ -98,7 +98,7 @@ func (cmd netbootCmd) addr() (netip.AddrPort, error) {
 	if id, err := trust.Load(stateDir); err == nil {
 		return netip.AddrPortFrom(id.Self().Addr, cmd.Port), nil
 	}
-	host, err := hostinfo.Read()
+	host, err := fleet.ThisMachine()
 	if err != nil || !host.PublicIP.IsValid() {
 		return netip.AddrPort{}, errors.Join(err, errors.New("cannot find the address of this machine: set --address"))
 	}

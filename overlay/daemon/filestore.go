@@ -30,7 +30,7 @@ func newFileStore(cfg Config) *fileStore {
 	return s
 }
 
-// keep is the udp.KeepFunc of the network with the given prefix.
+// keep is the dataplane.Config.Keep of the network with the given prefix.
 func (s *fileStore) keep(prefix, name string, open func() (*os.File, error)) (*os.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -39,7 +39,7 @@ type trackedBackend struct {
 	saved   bool   // Prepare has written path, or has logged why it cannot
 }
 
-// keep is a udp.KeepFunc.
+// keep is a dataplane.Config.Keep.
 func (b *trackedBackend) keep(name string, open func() (*os.File, error)) (*os.File, error) {
 	return b.daemon.files.keep(b.network.Prefix, name, open)
 }

@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"os"
 
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/hostgw"
@@ -35,12 +36,13 @@ type Config struct {
 	Firewall nat.Config
 	// Blackhole drops packets to subnets without a lease. Default: they take the default route.
 	Blackhole bool
-	// KeyFile is wireguard.Config.KeyFile.
+	// KeyFile has the private key of the backend wireguard, and is created if it is missing.
+	// Default: /var/lib/flannel/wgkey.
 	KeyFile string
-	// Keep is udp.Config.Keep.
-	Keep udp.KeepFunc
-	// Probe learns the subnets, so that it can test the network.
-	Probe *Probe
+	// Keep keeps the device and the socket of the backend udp open during a restart, so that packets wait in the
+	// kernel. It returns the file that this or an earlier process has stored under a name. If there is none, it calls
+	// open and stores the result, for example with systemd. Default: these packets are lost.
+	Keep func(name string, open func() (*os.File, error)) (*os.File, error)
 	// Logger receives advice about the config. Default: no logging.
 	Logger *slog.Logger
 }
@@ -120,9 +122,6 @@ func (b *withRules) Prepare(ctx context.Context) (overlay.Publication, error) {
 
 func (b *withRules) Sync(ctx context.Context, own overlay.Lease, peers []overlay.Lease) (int, error) {
 	mtu, err := b.Backend.Sync(ctx, own, peers)
-	if b.cfg.Probe != nil {
-		b.cfg.Probe.synced.Store(newTopology(b.network, own, peers, mtu))
-	}
 	if b.applied != own.Subnet {
 		// A host that wants no rules only removes those of an earlier run. It may lack the permission.
 		wanted := b.cfg.Blackhole || b.cfg.Firewall.Masquerade || b.cfg.Firewall.Forward

@@ -22,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/overlay/firewall"
 )
 
-// Probe tests whether the network of a Config carries packets. The zero value is ready, and finds nothing
+// Probe tests whether the overlay network carries packets. The zero value is ready, and finds nothing
 // until the host has its subnet. Its methods are safe for concurrent use.
 type Probe struct{ synced atomic.Pointer[topology] }
 
@@ -37,6 +37,23 @@ type topology struct {
 
 func newTopology(network overlay.NetworkConfig, own overlay.Lease, peers []overlay.Lease, deviceMTU int) *topology {
 	return &topology{network, tunnel.Of(network.BackendType, network.BackendOptions), own, slices.Clone(peers), deviceMTU}
+}
+
+// Observe returns a backend that tells the Probe the subnets of each Sync.
+func (p *Probe) Observe(network overlay.NetworkConfig, backend overlay.Backend) overlay.Backend {
+	return observedBackend{Backend: backend, network: network, probe: p}
+}
+
+type observedBackend struct {
+	overlay.Backend
+	network overlay.NetworkConfig
+	probe   *Probe
+}
+
+func (b observedBackend) Sync(ctx context.Context, own overlay.Lease, peers []overlay.Lease) (int, error) {
+	mtu, err := b.Backend.Sync(ctx, own, peers)
+	b.probe.synced.Store(newTopology(b.network, own, peers, mtu))
+	return mtu, err
 }
 
 // Flows returns the connections that the firewall of this host must admit, for [firewall.Check]. Those of

@@ -1,6 +1,4 @@
-// Package dns gives names to the units of a cluster:
-//
-//	err := dns.Serve(ctx, dns.Config{Registry: reg}, udp, tcp)
+// Package dns gives names to the units of a cluster.
 //
 // The answers come from the states that the agents publish, so a unit needs no registration. With
 // the units web@1.service and web@2.service, these names exist:

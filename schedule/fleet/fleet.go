@@ -69,7 +69,7 @@ const Version = "1.0.0"
 type Config struct {
 	// Registry stores the state of the cluster. Required.
 	Registry *registry.Registry
-	// Machine describes this machine. To change a part of the default, start from [hostinfo.Read].
+	// Machine describes this machine. To change a part of the default, start from [ThisMachine].
 	// Other machines read the journals of this one at Machine.Endpoint.
 	Machine record.Machine
 	// Runner runs the units. The caller closes it. Default: systemd, and Podman for Quadlet files.
@@ -131,6 +131,10 @@ type Config struct {
 }
 
 func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
+
+// ThisMachine returns the default of Config.Machine: the ID, address, capacity and facts of this machine. It fails if
+// the machine has no ID. The address is the zero Addr if there is no route to other networks.
+func ThisMachine() (record.Machine, error) { return hostinfo.Read() }
 
 // Fleet has the parts of fleet on one machine. Its methods are safe for concurrent use.
 type Fleet struct {

@@ -132,7 +132,7 @@ type NetworkConfig struct {
 
 // DNSConfig answers queries for the names of units.
 type DNSConfig struct {
-	// Domain is the suffix of all names. Default: [dns.DefaultDomain].
+	// Domain is the suffix of all names. Default: "strake.internal".
 	Domain string
 	// Listen is the address for UDP and TCP. Default: 127.0.0.153:53, which needs root.
 	Listen netip.AddrPort

@@ -72,10 +72,17 @@ func (n *Node) runNetwork(ctx context.Context) error {
 	host := dataplane.Config{
 		// With the name, no other interface stands in while that of a VPN restarts.
 		Underlay: underlay.Options{Names: []string{n.cfg.localAddr().String()}, PublicIP: self}, Firewall: overlayRules,
-		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Probe: &n.probe, Logger: n.cfg.Logger,
+		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Logger: n.cfg.Logger,
+	}
+	newBackend := func(network overlay.NetworkConfig) (overlay.Backend, error) {
+		backend, err := host.Backend(network)
+		if err != nil {
+			return nil, err
+		}
+		return n.probe.Observe(network, backend), nil
 	}
 	network, err := overlay.New(overlay.Config{
-		Store: n.Store(), Backend: host.Backend, MachineID: n.id.Self().ID, IPMasq: true,
+		Store: n.Store(), Backend: newBackend, MachineID: n.id.Self().ID, IPMasq: true,
 		SubnetFile: subnetFile, StateFile: filepath.Join(n.cfg.Dir, lastSubnetFile), Logger: n.cfg.Logger,
 		Notify: func(s overlay.Status) {
 			n.setFailure(partNetworkConfig, s.ConfigWarning)

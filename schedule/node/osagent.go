@@ -22,9 +22,9 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/rollout"
-	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/record"
@@ -36,7 +36,7 @@ type OSConfig struct {
 	Settings func() (rollout.Settings, error)
 	// Healthy is a further check of a new version. Default: none.
 	Healthy probe.Func
-	// Image is the operating system. Default: [sysupdate.Image].
+	// Image is the operating system. Default: [host.Image].
 	Image rollout.Image
 }
 
@@ -52,9 +52,11 @@ func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
 // runOSUpdates makes the agent, which serve runs until its context ends.
 func runOSUpdates(ctx context.Context, cfg Config, o OSConfig, serve func(context.Context, *rollout.Agent) error) error {
 	if o.Image == nil {
-		if o.Image = (sysupdate.Image{}); !(sysupdate.Image{}).IsInstalled() {
+		image, isInstalled := host.Image()
+		if !isInstalled {
 			return errors.New("this machine has not booted Strake's image from a disk")
 		}
+		o.Image = image
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/release"
-	"github.com/strakeproject/strake/reboot/sysupdate"
+	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
@@ -67,8 +67,8 @@ type osHold struct {
 
 // check must not block, so it returns the last result, and reads the disk in the background.
 func (h *osHold) check() error {
-	image := sysupdate.Image{}
-	if !image.IsInstalled() {
+	image, isInstalled := host.Image()
+	if !isInstalled {
 		return nil
 	}
 	if h.reading.TryLock() {

@@ -18,7 +18,6 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -71,7 +70,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		return nil, err
 	}
 	defer store.Close()
-	m, err := hostinfo.Read()
+	m, err := fleet.ThisMachine()
 	if err != nil {
 		return nil, err
 	}

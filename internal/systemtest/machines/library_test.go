@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -23,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/systemd"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/overlay/nat"
@@ -31,9 +31,8 @@ import (
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
-	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/dns"
-	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -116,25 +115,21 @@ func TestAProgramServesTheNamesOfUnits(t *testing.T) {
 	if !inDebianMachine(t) {
 		return
 	}
-	ctx, reg := limited(t), newRegistry(t)
+	ctx := limited(t)
+	runHere(t, addEth0+" && ip address add 192.0.2.1/24 dev eth0")
 	runHere(t, "systemctl unmask systemd-resolved && systemctl start systemd-resolved")
-	err := resolved.Route(ctx, "strake.internal", netip.MustParseAddrPort("127.0.0.153:53"))
+	n, err := node.Open(ctx, node.Config{
+		Dir:    t.TempDir(),
+		Self:   trust.Machine{Name: "m1", Addr: netip.MustParseAddr("192.0.2.1")},
+		Runner: unitmemory.New(),
+		DNS:    &node.DNSConfig{Resolved: true},
+	})
 	ok(t, err)
+	defer n.Close(ctx)
+	ok(t, n.Ready(ctx))
 
 	f := parseUnit(t, "[X-Fleet]\nGlobal=true\n")
-	machine := record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("192.0.2.1")}
-	a, err := agent.New(agent.Config{Registry: reg, Runner: unitmemory.New(), Machine: machine})
-	ok(t, err)
-	background(t, a.Run)
-	ok(t, reg.CreateUnit(ctx, "web.service", f, record.Launched))
-	udp, err := net.ListenPacket("udp", "127.0.0.153:53")
-	ok(t, err)
-	tcp, err := net.Listen("tcp", "127.0.0.153:53")
-	ok(t, err)
-	background(t, func(ctx context.Context) error {
-		err := dns.Serve(ctx, dns.Config{Registry: reg}, udp, tcp)
-		return err
-	})
+	ok(t, n.Fleet().PutUnit(ctx, api.NewUnit("web.service", f, record.Launched)))
 	awaitHere(t, "resolvectl query web.strake.internal", "192.0.2.1")
 }
 

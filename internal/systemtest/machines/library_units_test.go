@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
@@ -74,7 +73,7 @@ func TestAProgramRunsAContainer(t *testing.T) {
 		t.Cleanup(func() { services.Close() })
 		runner, err := quadlet.Open(ctx, quadlet.Config{Runner: services})
 		ok(t, err)
-		m, err := hostinfo.Read()
+		m, err := fleet.ThisMachine()
 		ok(t, err)
 		m.Metadata = map[string]string{"disk": "ssd"}
 		a, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: m})

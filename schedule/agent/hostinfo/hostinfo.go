@@ -2,10 +2,6 @@
 
 // Package hostinfo finds out what the scheduler needs to know about this machine: its ID, its
 // address, its capacity, its architecture and the version of systemd.
-//
-//	m, err := hostinfo.Read()
-//	m.Metadata = map[string]string{"disk": "ssd"}
-//	a, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: m})
 package hostinfo
 
 import (

@@ -1,8 +1,6 @@
 //go:build linux
 
-// Package resolved makes systemd-resolved send the queries for one domain to a local DNS server:
-//
-//	err := resolved.Route(ctx, "strake.internal", netip.MustParseAddrPort("127.0.0.153:53"))
+// Package resolved makes systemd-resolved send the queries for one domain to a local DNS server.
 //
 // A server in resolved.conf would also get the queries for all other domains. Only the server of a
 // network interface can be limited to a domain, so this package creates an interface that carries
