@@ -131,7 +131,7 @@ func enableHairpin(container netip.Addr) (done bool, _ error) {
 	entries, err := netlink.NeighList(0, unix.AF_BRIDGE)
 	for _, e := range entries {
 		if e.MasterIndex == routes[0].LinkIndex && bytes.Equal(e.HardwareAddr, neighbors[i].HardwareAddr) {
-			err := netlink.LinkSetHairpin(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: e.LinkIndex}}, true)
+			err := kernel.SetHairpin(e.LinkIndex)
 			return err == nil, wrap("set hairpin mode", err)
 		}
 	}

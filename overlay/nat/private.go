@@ -78,13 +78,13 @@ func ApplyPrivate(p Private) error {
 		own = append(own, f.Addr)
 	}
 	// An address without its rules would lead to the ports of the host. So its route comes last, and goes first.
-	routes, err := listLocalRoutes()
+	routes, err := kernel.LocalAddrs(privateProtocol)
 	if err != nil {
 		return fmt.Errorf("list the private addresses: %w", err)
 	}
 	for _, addr := range routes {
 		if !slices.Contains(own, addr) {
-			err = errors.Join(err, netlink.RouteDel(localRoute(addr)))
+			err = errors.Join(err, netlink.RouteDel(kernel.LocalRoute(addr, privateProtocol)))
 		}
 	}
 	if err := p.writeRules(own); err != nil {
@@ -93,7 +93,7 @@ func ApplyPrivate(p Private) error {
 	added := slices.DeleteFunc(own, func(addr netip.Addr) bool { return slices.Contains(routes, addr) })
 	err = errors.Join(err, forgetAttempts(added))
 	for _, addr := range added {
-		err = errors.Join(err, netlink.RouteReplace(localRoute(addr)))
+		err = errors.Join(err, netlink.RouteReplace(kernel.LocalRoute(addr, privateProtocol)))
 	}
 	if err != nil {
 		return fmt.Errorf("routes of the private addresses: %w", err)
@@ -138,33 +138,8 @@ func routeLoopback(tunnel netip.Addr) error {
 	return nil
 }
 
-// localRoute makes the host accept packets for an address, and answer ARP for it. Unlike an address on an
-// interface, the route is invisible to programs that choose an address of the host.
-func localRoute(addr netip.Addr) *netlink.Route {
-	const loopbackIndex = 1
-	return &netlink.Route{
-		Dst:       kernel.IPNet(netip.PrefixFrom(addr, 32)),
-		Table:     unix.RT_TABLE_LOCAL,
-		Type:      unix.RTN_LOCAL,
-		Scope:     unix.RT_SCOPE_HOST,
-		LinkIndex: loopbackIndex,
-		Protocol:  privateProtocol,
-	}
-}
-
-// privateProtocol marks these routes. "ip route show table local" shows it as proto 144.
+// privateProtocol marks the local routes of the private addresses.
 const privateProtocol = 144
-
-func listLocalRoutes() (all []netip.Addr, _ error) {
-	filter := &netlink.Route{Table: unix.RT_TABLE_LOCAL, Protocol: privateProtocol}
-	routes, err := kernel.Dump(func() ([]netlink.Route, error) {
-		return netlink.RouteListFiltered(netlink.FAMILY_V4, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
-	})
-	for _, r := range routes {
-		all = append(all, kernel.PrefixOf(r.Dst).Addr())
-	}
-	return all, err
-}
 
 // largeTransactions returns a connection for rules with the addresses of a whole cluster.
 func largeTransactions() (*nftables.Conn, error) {
@@ -244,9 +219,8 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 			return nil
 		}
 	}
-	// With br_netfilter, a packet of a container to its own private address must leave through the port of its arrival.
 	for _, index := range ports {
-		_ = netlink.LinkSetHairpin(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: index}}, true) // its container may have ended
+		_ = kernel.SetHairpin(index) // its container may have ended
 	}
 
 	table := conn.AddTable(&nftables.Table{Name: privateTable, Family: ipv4.id})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -32,9 +33,11 @@ func Routes() ([]Route, error) {
 			names[l.Attrs().Index] = l.Attrs().Name
 		}
 	}
-	routes, err := listRoutes(&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
+	routes, err := kernel.Dump(func() ([]netlink.Route, error) {
+		return netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
+	})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list routes: %w", err)
 	}
 	var all []Route
 	for _, r := range routes {
@@ -56,44 +59,31 @@ func Routes() ([]Route, error) {
 	return all, nil
 }
 
-// outerProtocol marks the route of SetOuterAddress. "ip route show table local" shows it as proto 143.
+// outerProtocol marks the route of SetOuterAddress.
 const outerProtocol = 143
 
 // SetOuterAddress lets a host behind 1:1 NAT reach and bind its outer IPv4 address, which no interface has. Many
 // routers do not send such packets back. It replaces the address of an earlier call; the zero address removes it.
 func SetOuterAddress(addr netip.Addr) error {
-	outer := &netlink.Route{Table: unix.RT_TABLE_LOCAL, Protocol: outerProtocol}
-	routes, err := listRoutes(outer, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+	present, err := kernel.LocalAddrs(outerProtocol)
 	if err != nil {
-		return err
+		return fmt.Errorf("list routes: %w", err)
 	}
-	isMissing := addr.IsValid()
-	for _, r := range routes {
-		if kernel.PrefixOf(r.Dst).Addr() == addr {
-			isMissing = false
-		} else if err := netlink.RouteDel(&r); err != nil {
-			return fmt.Errorf("remove the local route for %s: %w", r.Dst, err)
+	for _, old := range present {
+		if old == addr {
+			continue
+		}
+		route := kernel.LocalRoute(old, outerProtocol)
+		if err := netlink.RouteDel(route); err != nil {
+			return fmt.Errorf("remove the local route for %s: %w", route.Dst, err)
 		}
 	}
-	if !isMissing {
+	if !addr.IsValid() || slices.Contains(present, addr) {
 		return nil
 	}
-	const loopback = 1 // the index in each network namespace
-	outer.Dst = kernel.IPNet(netip.PrefixFrom(addr, addr.BitLen()))
-	outer.Type = unix.RTN_LOCAL
-	outer.Scope = unix.RT_SCOPE_HOST
-	outer.LinkIndex = loopback
 	// The kernel has such a route already if an interface has the address.
-	if err := netlink.RouteAdd(outer); err != nil && !errors.Is(err, unix.EEXIST) {
+	if err := netlink.RouteAdd(kernel.LocalRoute(addr, outerProtocol)); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("add a local route for %s: %w", addr, err)
 	}
 	return nil
-}
-
-func listRoutes(filter *netlink.Route, mask uint64) ([]netlink.Route, error) {
-	routes, err := kernel.Dump(func() ([]netlink.Route, error) { return netlink.RouteListFiltered(netlink.FAMILY_V4, filter, mask) })
-	if err != nil {
-		return nil, fmt.Errorf("list routes: %w", err)
-	}
-	return routes, nil
 }
