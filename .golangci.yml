@@ -27,7 +27,7 @@ linters:
         source: '^\s*go |\.(Close|Stop|Remove|RemoveAll)\('
       # These programs are not protected from the OOM killer.
       - linters: [forbidigo]
-        path: (_test\.go$|test/|^examples/|^cloudconfig/|^cmd/internal/|^internal/command/)
+        path: (_test\.go$|test/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/command/)
   settings:
     forbidigo:
       forbid:

@@ -10,8 +10,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// Workload is the work of a cluster, which a reboot must not harm. The Guard of the package
-// schedule/maintenance is a Workload.
+// Workload is the work of a cluster, which a reboot must not harm. The RebootGuard of package
+// schedule/api is a Workload.
 type Workload interface {
 	// Admit returns nil if holder may go down together with the other holders of all groups.
 	Admit(ctx context.Context, holder string, others []string) error

@@ -13,7 +13,6 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/internal/release"
-	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -128,7 +127,7 @@ func (c *config) setUpdate(name, value string) (err error) {
 		c.updates.Channel, err = value, release.CheckChannel(value)
 	case "SERVER":
 		if value != "disabled" {
-			c.updates.Server, err = strings.TrimRight(value, "/"), sysupdate.CheckServer(value)
+			c.updates.Server, err = strings.TrimRight(value, "/"), release.CheckServer(value)
 		}
 	case "SOAK":
 		c.updates.Soak, err = time.ParseDuration(value)

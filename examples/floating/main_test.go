@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 	"github.com/strakeproject/strake/internal/labtest"
 )
 

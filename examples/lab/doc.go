@@ -7,6 +7,6 @@
 // It needs the Debian packages systemd-container, dbus, iproute2 and nftables. The machines have their
 // own files and network, and disappear when the command ends.
 //
-// Package netlab simulates the network, disklab the disks, and machinelab boots machines with
+// Below internal/lab, netlab simulates the network, disklab the disks, and machinelab boots machines with
 // systemd. The tests in internal/systemtest use them.
 package main

@@ -2,7 +2,9 @@ package release
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -32,6 +34,16 @@ func CheckVersion(version string) error {
 func CheckChannel(name string) error {
 	if !channelName.MatchString(name) {
 		return fmt.Errorf("invalid channel %q: use a name such as stable, beta or alpha", name)
+	}
+	return nil
+}
+
+// CheckServer returns an error unless systemd-sysupdate can download from a URL.
+func CheckServer(server string) error {
+	u, err := url.Parse(server)
+	isOdd := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`\"'?#`, r) }
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.ContainsFunc(server, isOdd) {
+		return errors.New("want the http or https URL of a folder, without a user or a query")
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab" //nolint:depguard // only the test needs a network
+	"github.com/strakeproject/strake/internal/lab/netlab" //nolint:depguard // only the test needs a network
 	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/internal/tunnel"
 )

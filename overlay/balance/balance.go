@@ -49,8 +49,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/conntrack"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/internal/conntrack"
 )
 
 // Balancer keeps balanced ports in the kernel. Its methods are safe for concurrent use.

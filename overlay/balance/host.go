@@ -21,7 +21,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/overlay/internal/kernel"
+	"github.com/strakeproject/strake/internal/kernel"
 )
 
 // host describes this machine, as of the last inspection that has succeeded.

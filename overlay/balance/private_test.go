@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/nat"
 )
@@ -30,9 +31,9 @@ func newTunnel(t *testing.T) (l *lab, a, b *machine) {
 	return l, a, b
 }
 
-func (m *machine) applyPrivate(p nat.Private) {
+func (m *machine) applyPrivate(p privatenet.Private) {
 	m.Helper()
-	m.must(m.inside(func() error { return nat.ApplyPrivate(p) }))
+	m.must(m.inside(func() error { return privatenet.ApplyPrivate(p) }))
 }
 
 var private = netip.MustParseAddr("10.244.1.239")
@@ -47,9 +48,9 @@ func TestOnlyTheClusterReachesAPrivateAddress(t *testing.T) {
 	a.serve(80, "proxy")
 	a.serve(22, "ssh")
 	a.sh("iptables -P FORWARD DROP")
-	own := nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{79: 79, 80: 80, 8080: 80}}}}
+	own := privatenet.Private{Forwards: []privatenet.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{79: 79, 80: 80, 8080: 80}}}}
 	a.applyPrivate(own)
-	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	b.applyPrivate(privatenet.Private{Others: []netip.Addr{private}})
 	for _, client := range []*machine{a, b, server, neighbor, other, far} {
 		client.expect(privateAt(80), sees("web", "10.88.0.1"))
 		client.expect(privateAt(8080), sees("web", "10.88.0.1"))
@@ -86,14 +87,14 @@ func TestAServerAdmitsOnlyTheMachinesAndItsGroups(t *testing.T) {
 	server, neighbor, friend, stranger := a.container(10), a.container(11), b.container(12), b.container(13)
 	a.sh("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables || true")
 	server.serve(80, "web")
-	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80, 8080: 80}}}})
-	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	a.applyPrivate(privatenet.Private{Forwards: []privatenet.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80, 8080: 80}}}})
+	b.applyPrivate(privatenet.Private{Others: []netip.Addr{private}})
 	admit := func(m *machine, clients ...netip.Addr) {
-		rules := nat.Admission{
-			Servers: []nat.Server{{Addr: private, TCP: []uint16{8080}}, {Addr: server.addr}},
-			Groups:  []nat.Group{{Clients: clients, Servers: []netip.Addr{private, server.addr}}},
+		rules := privatenet.Admission{
+			Servers: []privatenet.Server{{Addr: private, TCP: []uint16{8080}}, {Addr: server.addr}},
+			Groups:  []privatenet.Group{{Clients: clients, Servers: []netip.Addr{private, server.addr}}},
 		}
-		m.must(m.inside(func() error { return nat.ApplyAdmission(rules) }))
+		m.must(m.inside(func() error { return privatenet.ApplyAdmission(rules) }))
 	}
 	answer := sees("web", "10.88.0.1")
 	open := stranger.connect(privateAt(80))
@@ -130,7 +131,7 @@ func TestAnAttemptBeforeTheStartOfAContainerMisleadsNoLaterConnection(t *testing
 		m.sh("echo 40000 40000 >/proc/sys/net/ipv4/ip_local_port_range")
 		m.expectSilence(privateAt(80))
 	}
-	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80}}}})
+	a.applyPrivate(privatenet.Private{Forwards: []privatenet.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80}}}})
 	for _, m := range []*machine{a, b} {
 		m.expectOn(m.connect(privateAt(80)), sees("web", "10.88.0.1"))
 	}
@@ -140,8 +141,8 @@ func TestAPrivateBackendMayHaveTheBalancedPort(t *testing.T) {
 	l, a, b := newTunnel(t)
 	server, client := a.container(10), l.add(3)
 	server.serve(5432, "db")
-	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{5432: 5432, 22: 5432}}}})
-	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	a.applyPrivate(privatenet.Private{Forwards: []privatenet.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{5432: 5432, 22: 5432}}}})
+	b.applyPrivate(privatenet.Private{Others: []netip.Addr{private}})
 	port := func(number uint16, isLocal bool) balance.Port {
 		return balance.Port{Port: number, Backends: []balance.Backend{{Addr: privateAt(number), Local: isLocal, Private: true}}}
 	}
@@ -161,7 +162,7 @@ func TestAPortOnLoopbackAnswersAtTheTunnel(t *testing.T) {
 	a.serve(3000, "app")
 	tunnel := netip.MustParseAddrPort("10.244.1.0:3000")
 	a.sh("iptables -A INPUT -p tcp --dport 3000 ! -d 127.0.0.1 -j DROP")
-	a.applyPrivate(nat.Private{Tunnel: tunnel.Addr(), Loopback: []uint16{3000}})
+	a.applyPrivate(privatenet.Private{Tunnel: tunnel.Addr(), Loopback: []uint16{3000}})
 	a.expect(tunnel, sees("app", a.addr))
 	b.expect(tunnel, sees("app", "10.244.2.0"))
 	stranger := l.add(3)

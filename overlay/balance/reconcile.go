@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/conntrack"
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/internal/conntrack"
-	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/overlay/internal/kernel"
+	"github.com/strakeproject/strake/internal/kernel"
 )
 
 // plan has all parameters of the rules. Each family has its own table, because the family inet has no

@@ -15,8 +15,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/overlay/internal/conntrack"
-	"github.com/strakeproject/strake/overlay/internal/kernel"
+	"github.com/strakeproject/strake/internal/conntrack"
+	"github.com/strakeproject/strake/internal/kernel"
 )
 
 // ServerConnections counts the open TCP connections of the server behind a port of this machine, whoever

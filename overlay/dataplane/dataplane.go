@@ -18,14 +18,14 @@ import (
 	"net/netip"
 	"os"
 
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/hostgw"
-	"github.com/strakeproject/strake/overlay/internal/kernel"
+	"github.com/strakeproject/strake/overlay/internal/hostgw"
+	"github.com/strakeproject/strake/overlay/internal/udp"
+	"github.com/strakeproject/strake/overlay/internal/wireguard"
 	"github.com/strakeproject/strake/overlay/nat"
-	"github.com/strakeproject/strake/overlay/udp"
 	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/overlay/vxlan"
-	"github.com/strakeproject/strake/overlay/wireguard"
 )
 
 // Config has the settings of this host. All fields are optional.

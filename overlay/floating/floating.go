@@ -48,8 +48,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // Keeper holds floating addresses on this machine. All methods are safe for concurrent use. Only one

@@ -12,9 +12,6 @@
 // In nftables, a table cannot accept a packet that another table drops. So the forward rules are at
 // the end of iptables' chain FORWARD, if this chain exists. Docker sets its policy to DROP. With
 // iptables-legacy you have to add these two rules yourself.
-//
-// [ApplyPrivate] lets the hosts reach containers that are not on the network. [ApplyAdmission] limits which containers
-// reach each other.
 package nat
 
 import (
@@ -27,7 +24,8 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 
-	"github.com/strakeproject/strake/overlay/internal/kernel"
+	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/privatenet"
 )
 
 // Config selects the rules. The zero Config selects none.
@@ -45,36 +43,19 @@ type Config struct {
 	Forward bool
 }
 
-// owner begins the names of all tables and the comments of all rules of this package.
-const owner = "flannel"
-
-func (c Config) table() string { return strings.TrimSuffix(owner+"-"+c.Name, "-") }
-
-// family has the differences between IPv4 and IPv6.
-type family struct {
-	id                  nftables.TableFamily
-	source, destination uint32 // offsets in the header
-	multicast           netip.Prefix
-}
-
-func familyOf(p netip.Prefix) family {
-	if p.Addr().Is4() {
-		return family{nftables.TableFamilyIPv4, 12, 16, netip.MustParsePrefix("224.0.0.0/4")}
-	}
-	return family{nftables.TableFamilyIPv6, 8, 24, netip.MustParsePrefix("ff00::/8")}
-}
+func (c Config) table() string { return strings.TrimSuffix(kernel.Owner+"-"+c.Name, "-") }
 
 // Apply makes the rules of a network match cfg, in one transaction. It writes nothing if they already
 // match. subnet is the part of the network that this host has. Call Apply once for IPv4 and once for
 // IPv6. To remove the rules, call it with a Config that has only the Name.
 func Apply(cfg Config, network, subnet netip.Prefix) error {
-	f, conn := familyOf(network), &nftables.Conn{}
-	chains, err := conn.ListChainsOfTableFamily(f.id)
+	f, conn := kernel.FamilyOf(network), &nftables.Conn{}
+	chains, err := conn.ListChainsOfTableFamily(f.ID)
 	if err != nil {
 		return fmt.Errorf("list nftables chains: %w", err)
 	}
 	postrouting := &nftables.Chain{
-		Table: &nftables.Table{Name: cfg.table(), Family: f.id}, Name: "postrouting", Type: nftables.ChainTypeNAT,
+		Table: &nftables.Table{Name: cfg.table(), Family: f.ID}, Name: "postrouting", Type: nftables.ChainTypeNAT,
 		Hooknum: nftables.ChainHookPostrouting, Priority: new(*nftables.ChainPriorityNATSource - 1),
 	}
 	exists := false
@@ -103,15 +84,15 @@ func Apply(cfg Config, network, subnet netip.Prefix) error {
 
 // RemoveAll removes the rules of all networks, and the private addresses.
 func RemoveAll() error {
-	if err := errors.Join(ApplyPrivate(Private{}), ApplyAdmission(Admission{})); err != nil {
+	if err := errors.Join(privatenet.ApplyPrivate(privatenet.Private{}), privatenet.ApplyAdmission(privatenet.Admission{})); err != nil {
 		return err
 	}
 	conn := &nftables.Conn{}
 	chains, err := conn.ListChains()
 	for _, chain := range chains {
 		if kernel.IsForward(chain) {
-			err = errors.Join(err, kernel.ReplaceRules(conn, chain, owner, nil))
-		} else if strings.HasPrefix(chain.Table.Name, owner) && chain.Name == "postrouting" {
+			err = errors.Join(err, kernel.ReplaceRules(conn, chain, kernel.Owner, nil))
+		} else if strings.HasPrefix(chain.Table.Name, kernel.Owner) && chain.Name == "postrouting" {
 			conn.DelTable(chain.Table)
 		}
 	}
@@ -122,10 +103,10 @@ func RemoveAll() error {
 }
 
 func (c Config) masqueradeRules(network, subnet netip.Prefix) []*nftables.Rule {
-	f := familyOf(network)
-	from := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.source, expr.CmpOpEq, p) }
-	to := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.destination, expr.CmpOpEq, p) }
-	notTo := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.destination, expr.CmpOpNeq, p) }
+	f := kernel.FamilyOf(network)
+	from := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.Source, expr.CmpOpEq, p) }
+	to := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.Destination, expr.CmpOpEq, p) }
+	notTo := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.Destination, expr.CmpOpNeq, p) }
 	mark := binaryutil.NativeEndian.PutUint32(0x4000)
 	marked := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
@@ -135,19 +116,19 @@ func (c Config) masqueradeRules(network, subnet netip.Prefix) []*nftables.Rule {
 	ignore := []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}
 	masquerade := []expr.Any{&expr.Masq{FullyRandom: !c.KeepPorts}}
 	// keep translates the source to itself. The kernel then skips the NAT rules of other tables.
-	keep := []expr.Any{kernel.LoadAddr(f.source, network), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.id), RegAddrMin: 1}}
+	keep := []expr.Any{kernel.LoadAddr(f.Source, network), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.ID), RegAddrMin: 1}}
 
 	rules := []*nftables.Rule{
 		c.rule("kube-proxy masquerades these", marked, ignore),
 		c.rule(fmt.Sprint("to this host's ", subnet), to(subnet), ignore),
 	}
 	for _, p := range append([]netip.Prefix{network}, c.Except...) {
-		if familyOf(p) == f {
+		if kernel.FamilyOf(p) == f {
 			rules = append(rules, c.rule(fmt.Sprint("keep the source towards ", p), from(network), to(p), keep))
 		}
 	}
 	return append(rules,
-		c.rule(fmt.Sprint("out of the network, random ports ", !c.KeepPorts), from(network), notTo(f.multicast), masquerade),
+		c.rule(fmt.Sprint("out of the network, random ports ", !c.KeepPorts), from(network), notTo(f.Multicast), masquerade),
 		c.rule("from outside to another host, so that replies return here", to(network), masquerade),
 	)
 }
@@ -156,10 +137,10 @@ func (c Config) forwardRules(network netip.Prefix) []*nftables.Rule {
 	if !c.Forward {
 		return nil
 	}
-	f, accept := familyOf(network), []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept}}
+	f, accept := kernel.FamilyOf(network), []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept}}
 	return []*nftables.Rule{
-		c.rule(fmt.Sprint("from ", network), kernel.MatchPrefix(f.source, expr.CmpOpEq, network), accept),
-		c.rule(fmt.Sprint("to ", network), kernel.MatchPrefix(f.destination, expr.CmpOpEq, network), accept),
+		c.rule(fmt.Sprint("from ", network), kernel.MatchPrefix(f.Source, expr.CmpOpEq, network), accept),
+		c.rule(fmt.Sprint("to ", network), kernel.MatchPrefix(f.Destination, expr.CmpOpEq, network), accept),
 	}
 }
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/internal/kernel"
 	"github.com/strakeproject/strake/overlay/underlay"
 )
 

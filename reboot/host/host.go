@@ -24,9 +24,9 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/internal/sysupdate"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
-	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 )
 

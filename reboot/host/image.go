@@ -3,8 +3,8 @@
 package host
 
 import (
+	"github.com/strakeproject/strake/reboot/internal/sysupdate"
 	"github.com/strakeproject/strake/reboot/rollout"
-	"github.com/strakeproject/strake/reboot/sysupdate"
 )
 
 // Image returns the operating system of this machine, for [rollout.Config]. It reports false unless the machine has

@@ -13,9 +13,9 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -372,7 +372,7 @@ func TestACopyThatIsBehindIsNamedAndNotUsed(t *testing.T) {
 					o, err := p.reg.Overview(ctx)
 					return o.Overview, err
 				}
-				p.want((&maintenance.Guard{Overview: overview}).Admit(p.Context(), "m3", nil), ".* on m2 is not current")
+				p.want((&api.RebootGuard{Overview: overview}).Admit(p.Context(), "m3", nil), ".* on m2 is not current")
 				p.powerOff("m1")
 				time.Sleep(3 * time.Minute)
 				p.want(p.where(db), "")

@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 )
@@ -146,9 +146,9 @@ func (c *Config) routeOuterAddress() error {
 	case !c.isBehindNAT():
 		return nil
 	case lacksAddress(c.localAddr()):
-		return underlay.SetOuterAddress(netip.Addr{})
+		return kernel.SetOuterAddress(netip.Addr{})
 	}
-	return underlay.SetOuterAddress(c.Self.Addr)
+	return kernel.SetOuterAddress(c.Self.Addr)
 }
 
 // lacksAddress reports whether no interface of this host has an address. A bind proves nothing, because

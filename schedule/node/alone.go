@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/dns"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot"
-	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/dns"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/unit"

@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/strakeproject/strake/internal/fdstore"
-	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/dns"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

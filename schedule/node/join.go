@@ -26,8 +26,8 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/grant"
+	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 )
 
 // Invite lets one machine join a cluster. Keep it secret.

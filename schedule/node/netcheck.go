@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 )
 

@@ -23,13 +23,13 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/server"
-	"github.com/strakeproject/strake/overlay/dataplane"
-	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
+	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -53,7 +53,7 @@ type Node struct {
 	*Client
 	units     *fleet.Fleet
 	processes *process.Runner // the default runner, or nil
-	probe     dataplane.Probe
+	probe     netcheck.Probe
 	events    *recorder.Recorder
 	alerts    *alert.Watcher
 	router    *router.Router

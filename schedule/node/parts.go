@@ -11,13 +11,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/firewall"
-	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/reboot/host"
-	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/internal/dns/resolved"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 )
 
@@ -99,7 +99,7 @@ func (c *Config) parts() []part {
 		{
 			name: "outer address", on: c.isBehindNAT(), again: beat(hostInterval),
 			run:    func(*Node, context.Context) error { return c.routeOuterAddress() },
-			remove: func(context.Context, Config) error { return underlay.SetOuterAddress(netip.Addr{}) },
+			remove: func(context.Context, Config) error { return kernel.SetOuterAddress(netip.Addr{}) },
 		},
 		{name: PartGateway, inTrial: true, advice: "Correct " + configFile + ", and run: systemctl restart strake"},
 		{

@@ -17,8 +17,8 @@ import (
 	"github.com/strakeproject/strake/internal/localclient"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -67,12 +66,12 @@ func (d drainer) Drain(ctx context.Context, id string) error {
 
 // workload is the reboot.Workload of a node: the units of the cluster, the store, and the parts of the node.
 type workload struct {
-	*maintenance.Guard
+	*api.RebootGuard
 	node *Node
 }
 
 func (n *Node) workload() reboot.Workload {
-	return workload{node: n, Guard: &maintenance.Guard{
+	return workload{node: n, RebootGuard: &api.RebootGuard{
 		Overview: n.overview, NoAgent: n.id.Self().Witness,
 		Members: func(ctx context.Context) (all []netip.Addr, err error) {
 			s, err := n.cluster.Status(ctx)
@@ -95,7 +94,7 @@ func (n *Node) workload() reboot.Workload {
 
 // Admit also requires that all members are healthy.
 func (w workload) Admit(ctx context.Context, holder string, others []string) error {
-	if err := w.Guard.Admit(ctx, holder, others); err != nil {
+	if err := w.RebootGuard.Admit(ctx, holder, others); err != nil {
 		return err
 	}
 	return w.node.checkMembers(ctx)

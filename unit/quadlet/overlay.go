@@ -16,7 +16,7 @@ import (
 
 // Overlay lets a Runner run containers whose .network file has Driver=overlay. They join the Podman
 // network with the machine's subnet, and look up short names below Domain. The Runner reports their
-// addresses in [unit.State], from which package schedule/dns answers. Only DNS and Subnet are optional.
+// addresses in [unit.State], from which the DNS server of a node answers. Only DNS and Subnet are optional.
 type Overlay struct {
 	// Domain is the domain of the cluster, such as "strake.internal".
 	Domain string

@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/reboot/updateengine"
-	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -132,7 +131,7 @@ func (c *unlockCmd) Run(ctx context.Context, g *globals) error {
 	if len(c.ID) > 0 {
 		st, err := sem.Status(ctx)
 		if err == nil {
-			id, err = maintenance.FindHolder(g.names(ctx), st.Holders, id)
+			id, err = findHolder(g.names(ctx), st.Holders, id)
 		}
 		if err != nil {
 			return failed("unlocking", err)

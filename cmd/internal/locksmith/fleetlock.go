@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -85,8 +84,8 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 }
 
 // guard protects the units of fleet, and the members of etcd whose peer URL has the address of a machine.
-func guard(store *client.Client, overview func(context.Context) (record.Overview, error)) *maintenance.Guard {
-	return &maintenance.Guard{Overview: overview, Alias: fleetlock.ZincatiID, Members: func(ctx context.Context) (all []netip.Addr, err error) {
+func guard(store *client.Client, overview func(context.Context) (record.Overview, error)) *api.RebootGuard {
+	return &api.RebootGuard{Overview: overview, Alias: fleetlock.ZincatiID, Members: func(ctx context.Context) (all []netip.Addr, err error) {
 		members, err := store.Members(ctx)
 		for _, m := range members {
 			for _, peer := range m.PeerURLs {

@@ -5,7 +5,7 @@ package machines_test
 import (
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 func TestAProjectKeepsToItself(t *testing.T) {

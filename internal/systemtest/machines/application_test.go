@@ -10,7 +10,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/txtar"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 const calm = patient + "reboot: {enabled: false}\n"

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 func TestOnlyADeadMachineLosesItsUnitsEarly(t *testing.T) {

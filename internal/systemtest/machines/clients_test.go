@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 const (

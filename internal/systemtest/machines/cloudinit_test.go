@@ -18,7 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/systemd"
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // cloudinit is the path of the test binary in machines. Under this name it applies the user-data

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 const quickCopies = "machine: {ttl: 30s, copy-interval: 2s}\nreboot: {enabled: false}\n"

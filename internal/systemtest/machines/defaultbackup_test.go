@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 // takeSteps follows the steps of a page that have some numbers.

@@ -19,9 +19,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
 	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 var comparedRelease = flag.String("release", lastRelease, "commit that TestMeasureADeploy measures, too; empty for none")

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // downloadingProject builds an image whose step fetches a page from a URL.

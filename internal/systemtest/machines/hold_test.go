@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 // shoppers send GET and POST from outside to all machines, with HTTP/1.1 and HTTP/2. Each POST has its own body.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // serveImages unpacks images.txtar on the first machine, and starts a registry there. auth.json has its login.

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/cloudconfig/configdrive"
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // isoDriver describes how a machine mounts ISO 9660 images: with the kernel if possible, else

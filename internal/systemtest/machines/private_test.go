@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 // innerURLs are the servers of private.txtar.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // The test takes the configuration from the manual. It needs the program prometheus.

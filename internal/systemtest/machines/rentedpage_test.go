@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 var pageOverride = regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // bootRepositorySite boots a machine for a cluster, and a second one for the repository and for the restored cluster.

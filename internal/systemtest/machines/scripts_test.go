@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 // This file tests behavior that scripts for fleet and flannel rely on.

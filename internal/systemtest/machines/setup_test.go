@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 const pasted = `#cloud-config

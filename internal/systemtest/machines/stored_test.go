@@ -8,7 +8,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 	"github.com/strakeproject/strake/kv"
 )
 

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 // site is a network of Debian machines m1, m2, ... at 10.77.0.1, 10.77.0.2, ... Each has the file

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 func TestSoakDelayLossAndStallsMoveNoUnit(t *testing.T) {

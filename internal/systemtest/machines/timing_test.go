@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 const plainShop = "[Service]\nExecStart=/bin/busybox httpd -f -p 8080 -h /www\n[X-Fleet]\nHealthGrace=1s\nPorts=8080\nHost=" + shopName + "\n"

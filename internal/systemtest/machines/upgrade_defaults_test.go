@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
 func TestARollingUpgradeRestartsNothingAndTheNextApplyBringsTheSafeDefaults(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/lab/machinelab"
 	"github.com/strakeproject/strake/kv"
 )
 

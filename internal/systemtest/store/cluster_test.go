@@ -20,8 +20,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/disklab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/disklab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 // patience is the time limit of every wait for an event that must happen. It is generous, since

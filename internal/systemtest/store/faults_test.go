@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/disklab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/disklab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 var cut = netlab.Link{Cut: true}

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/examples/lab/disklab"
+	"github.com/strakeproject/strake/internal/lab/disklab"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 )

@@ -27,7 +27,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
 var dir = flag.String("vm.dir", "", "folder that keeps the releases, disks and console logs; default: a temporary one")

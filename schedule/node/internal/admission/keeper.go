@@ -18,8 +18,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -52,7 +52,7 @@ type news struct {
 
 // Run keeps the rules in the kernel until ctx ends, or until it fails. It needs no store. The rules stay afterwards.
 //
-//	registry ──▶ follow ──▶ policy ──┬──▶ nat.ApplyAdmission
+//	registry ──▶ follow ──▶ policy ──┬──▶ privatenet.ApplyAdmission
 //	                          ▼      │
 //	                        File     └── addresses of the containers
 func Run(ctx context.Context, cfg Config) error {
@@ -67,7 +67,7 @@ func Run(ctx context.Context, cfg Config) error {
 
 	clients := clientAddresses{}
 	youngUntil := time.Now().Add(youth)
-	var applied nat.Admission
+	var applied privatenet.Admission
 	var repairAt time.Time
 	for {
 		if len(p.Servers) > 0 {
@@ -76,7 +76,7 @@ func Run(ctx context.Context, cfg Config) error {
 		next := p.admission(clients)
 		isDue := !time.Now().Before(repairAt) || !reflect.DeepEqual(next, applied)
 		if isKnown && isDue {
-			if err := nat.ApplyAdmission(next); err != nil {
+			if err := privatenet.ApplyAdmission(next); err != nil {
 				return err
 			}
 			applied = next
@@ -152,15 +152,15 @@ func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
 }
 
 // admission returns the rules for the containers that run on this machine.
-func (p policy) admission(clients clientAddresses) (a nat.Admission) {
-	groups := map[string]nat.Group{}
+func (p policy) admission(clients clientAddresses) (a privatenet.Admission) {
+	groups := map[string]privatenet.Group{}
 	for _, service := range slices.Sorted(maps.Keys(clients)) {
 		for _, circle := range p.Clients[service] {
-			groups[circle] = nat.Group{Clients: slices.Concat(groups[circle].Clients, clients[service])}
+			groups[circle] = privatenet.Group{Clients: slices.Concat(groups[circle].Clients, clients[service])}
 		}
 	}
 	for _, s := range p.Servers {
-		server := nat.Server{Addr: s.Addr}
+		server := privatenet.Server{Addr: s.Addr}
 		for _, port := range s.Open {
 			if port.UDP {
 				server.UDP = append(server.UDP, port.Number)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -46,9 +46,9 @@ func statesOf(name string, s unit.State) func(string) []record.UnitState {
 	}
 }
 
-func reaches(a nat.Admission, to netip.Addr) bool {
-	isClosed := slices.ContainsFunc(a.Servers, func(s nat.Server) bool { return s.Addr == to })
-	return !isClosed || slices.ContainsFunc(a.Groups, func(g nat.Group) bool {
+func reaches(a privatenet.Admission, to netip.Addr) bool {
+	isClosed := slices.ContainsFunc(a.Servers, func(s privatenet.Server) bool { return s.Addr == to })
+	return !isClosed || slices.ContainsFunc(a.Groups, func(g privatenet.Group) bool {
 		return slices.Contains(g.Clients, clientAddr) && slices.Contains(g.Servers, to)
 	})
 }

@@ -26,7 +26,7 @@ import (
 	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 )
 
 // Newcomer is the side of the machine that wants to join.

@@ -13,7 +13,6 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/underlay"
 )
 
 const (
@@ -46,7 +45,7 @@ func ReadNetwork(ctx context.Context, store kv.Store) (string, error) {
 
 // overlap is a route of the host that shares addresses with a range.
 type overlap struct {
-	underlay.Route
+	Route
 	// isWider is true if the route only contains the range, as one to 10.0.0.0/8 does. Its network may well have no
 	// host there.
 	isWider bool
@@ -55,7 +54,7 @@ type overlap struct {
 func (o overlap) String() string { return fmt.Sprintf("%s on %s", o.To, o.Interface) }
 
 // findOverlap returns the overlap that matters most.
-func findOverlap(network netip.Prefix, routes []underlay.Route) (worst overlap, found bool) {
+func findOverlap(network netip.Prefix, routes []Route) (worst overlap, found bool) {
 	for _, r := range routes {
 		isDefault := r.To.Bits() < 8 // VPNs divide the default route
 		if isDefault || !r.To.Overlaps(network) {
@@ -72,11 +71,11 @@ func findOverlap(network netip.Prefix, routes []underlay.Route) (worst overlap, 
 }
 
 // hostRoutes leaves out the subnet that an earlier overlay network has given to the containers of this host.
-func hostRoutes() ([]underlay.Route, error) {
-	all, err := underlay.Routes()
+func hostRoutes() ([]Route, error) {
+	all, err := Routes()
 	text, _ := os.ReadFile(SubnetFile) // most hosts have none
 	env, _ := overlay.ParseSubnetEnv(text)
-	var routes []underlay.Route
+	var routes []Route
 	for _, r := range all {
 		if !env.Subnet.Contains(r.To.Addr()) || r.To.Bits() < env.Subnet.Bits() {
 			routes = append(routes, r)
@@ -92,10 +91,10 @@ func ChooseRange(want netip.Prefix, self netip.Addr) (_ netip.Prefix, note strin
 	if err != nil {
 		return netip.Prefix{}, "", err
 	}
-	return chooseRange(want, append(routes, underlay.Route{To: netip.PrefixFrom(self, 32), Interface: "the NAT"}))
+	return chooseRange(want, append(routes, Route{To: netip.PrefixFrom(self, 32), Interface: "the NAT"}))
 }
 
-func chooseRange(want netip.Prefix, routes []underlay.Route) (_ netip.Prefix, note string, _ error) {
+func chooseRange(want netip.Prefix, routes []Route) (_ netip.Prefix, note string, _ error) {
 	o, found := findOverlap(want, routes)
 	if !found {
 		return want, "", nil

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/underlay"
 )
 
 func TestANewClusterGetsARangeThatTheHostDoesNotUse(t *testing.T) {
@@ -23,9 +22,9 @@ func TestANewClusterGetsARangeThatTheHostDoesNotUse(t *testing.T) {
 		{"10.9.0.0/16", "10.0.0.0/8", "10.9.0.0/16 The overlay network takes"},
 		{"10.9.0.0/16", "10.0.0.0/8 10.9.1.1/32 10.9.1.0/24", "overlaps 10.9.1.0/24 on eth0\nSet network.range"},
 	} {
-		var routes []underlay.Route
+		var routes []Route
 		for text := range strings.FieldsSeq(c.routes) {
-			routes = append(routes, underlay.Route{To: netip.MustParsePrefix(text), Interface: "eth0"})
+			routes = append(routes, Route{To: netip.MustParsePrefix(text), Interface: "eth0"})
 		}
 		if got := fmt.Sprintln(chooseRange(netip.MustParsePrefix(c.setting), routes)); !strings.Contains(got, c.want) {
 			t.Errorf("%s with the routes %s: got %q, want %q", c.setting, c.routes, got, c.want)

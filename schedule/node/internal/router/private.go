@@ -10,8 +10,8 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/overlay/balance"
-	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -22,7 +22,7 @@ type privateAddresses struct {
 	mu     sync.Mutex
 	byUnit map[string][]netip.Addr // nil until the first update; guarded by mu
 
-	loopback []uint16 // the last nat.Private.Loopback; owned by Forward
+	loopback []uint16 // the last privatenet.Private.Loopback; owned by Forward
 }
 
 // update reads the states of the units that have changed.
@@ -74,16 +74,16 @@ func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, erro
 // Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
 // and the address of its tunnel. Only one goroutine may call it.
 func (r *Router) Forward(own []quadlet.Forward, active []record.Unit, tunnel netip.Addr) error {
-	p := nat.Private{Others: r.private.all(), Tunnel: tunnel}
+	p := privatenet.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
-		p.Forwards = append(p.Forwards, nat.Forward(f))
+		p.Forwards = append(p.Forwards, privatenet.Forward(f))
 	}
 	if tunnel.IsValid() {
 		// A unit that is about to stop is no longer active, but still gets requests.
 		r.private.loopback = onlyOnLoopback(append(webPorts(active), r.private.loopback...))
 		p.Loopback = r.private.loopback
 	}
-	return nat.ApplyPrivate(p)
+	return privatenet.ApplyPrivate(p)
 }
 
 // webPorts returns the ports of the machine that are targets of Host=.

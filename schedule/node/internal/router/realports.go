@@ -10,8 +10,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
