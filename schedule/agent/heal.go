@@ -102,7 +102,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v
 	switch {
 	case v.Cause == record.CauseExit || v.Cause == record.CauseHung:
 		delay = minHeal
-	case v.Kind == record.Unhealthy && rec.isBusy: // a restart would drop all requests in its queue
+	case v.Kind == record.Unhealthy && rec.isSlow: // a restart would drop all requests in its queue
 		delay = lateAnswerLimit
 	case v.Kind == record.Unhealthy && h.healthyRun.Equal(v.Since):
 		delay = minUnhealthy

@@ -90,7 +90,7 @@ type healthCheck struct {
 	mu      sync.Mutex
 	result  string // see record.UnitState.Health; guarded by mu
 	checked bool   // the opposite of Run.Unchecked; guarded by mu
-	isBusy  bool   // all checks since the last success have failed by isSilentSite; guarded by mu
+	isSlow  bool   // all checks since the last success have failed by isSilentSite; guarded by mu
 }
 
 // isFor reports whether the check still fits the state of its unit.
@@ -105,7 +105,7 @@ func (c *healthCheck) isFor(u record.Unit, s unit.State) bool {
 type checkResult struct {
 	health      string // see record.UnitState.Health
 	isUnchecked bool   // see record.Run.Unchecked
-	isBusy      bool   // the unit fails its check, but may only be slow to answer
+	isSlow      bool   // the unit fails its check, but may only be slow to answer
 }
 
 // result returns the result of the last health check of a unit. It starts the
@@ -136,7 +136,7 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 			isFailing := e.Health != "" && e.Health != record.Healthy
-			c.isBusy = isFailing && e.Run.Serving != ""
+			c.isSlow = isFailing && e.Run.Serving != ""
 		}
 		delete(h.earlier, s.Name)
 		ctx, c.cancel = context.WithCancel(h.ctx)
@@ -145,7 +145,7 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return checkResult{health: c.result, isUnchecked: !c.checked, isBusy: c.isBusy}
+	return checkResult{health: c.result, isUnchecked: !c.checked, isSlow: c.isSlow}
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
@@ -318,8 +318,8 @@ func (c *healthCheck) set(result string, isSilent bool, changed chan<- struct{})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	checked := c.checked || !c.isPatient || result == record.Healthy
-	hasWorked := c.isBusy || c.result == record.Healthy
-	c.isBusy = isSilent && hasWorked
+	hasWorked := c.isSlow || c.result == record.Healthy
+	c.isSlow = isSilent && hasWorked
 	if c.result != result || c.checked != checked {
 		c.result = result
 		c.checked = checked

@@ -72,7 +72,7 @@ type unitReport struct {
 	run      record.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here
-	isBusy   bool // see checkResult
+	isSlow   bool // see checkResult
 }
 
 // publication contains the current record of a unit, and the record that the

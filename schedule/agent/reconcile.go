@@ -393,7 +393,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
 			rec.run.Heals = r.heal(ctx, u, rec)
-			rec.isBusy = rec.isBusy && !r.history(name).recycle // else it hangs, and its clients wait in vain
+			rec.isSlow = rec.isSlow && !r.history(name).recycle // else it hangs, and its clients wait in vain
 			r.recordFailures(u, rec)
 			rec.run.Steady = r.isSteady(u, rec)
 			r.fetchNext(ctx, u, &rec.run)
@@ -424,7 +424,7 @@ func (r *reconciler) recordOf(s unit.State) unitReport {
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-	return unitReport{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isBusy: check.isBusy}
+	return unitReport{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isSlow: check.isSlow}
 }
 
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows

@@ -84,7 +84,7 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 	for name, c := range cs.byUnit {
 		rec, s := records[name], actual[name]
 		if rec.health != "" || !s.IsActive() {
-			mayAnswer := rec.health == record.Healthy || rec.isBusy
+			mayAnswer := rec.health == record.Healthy || rec.isSlow
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
@@ -93,7 +93,7 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
 			rec.run.Serving = record.ServingWithdrawn
-		case rec.health == "" || rec.isBusy: // a slow answer is better than none
+		case rec.health == "" || rec.isSlow: // a slow answer is better than none
 			rec.run.Serving = record.ServingUnchecked
 		case isOnTrial && !rec.run.Steady:
 			rec.run.Serving = record.ServingTrial

@@ -207,7 +207,7 @@ func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed 
 	groups, err := client.VolumeGroups(ctx)
 	for _, g := range groups {
 		_, isUp := status.Machines[g.Machine]
-		reason := transition.WhyNoSnapshot(g, "its machine", isUp)
+		reason := g.WhyNoSnapshot("its machine", isUp)
 		isNewFile := func(u record.Unit) bool {
 			u.Application = cmp.Or(p.applications[u.Name], p.before.applicationOf(u.Name))
 			return u.DesiredState != record.Inactive && transition.NeedsPoint(g, u)

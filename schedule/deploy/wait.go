@@ -212,7 +212,7 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		}
 		v.Detail = bundle.Entry{Sources: g.sources}.AddLine(v.Detail)
 		passed, failure := w.trials[key].Observe(now, v)
-		isBusy := v.Cause == record.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == record.CauseHung || v.Kind == record.Starting)
+		mayTakeLong := v.Cause == record.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == record.CauseHung || v.Kind == record.Starting)
 		if failure != nil && g.DesiredState == record.Loaded && v.Cause == record.CauseExit {
 			failure.Detail = "it stays failed until its next run; to run it now: fleetctl start " + g.Name
 		}
@@ -224,7 +224,7 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
 		case v.Code == code.UnitSlowStart && age > w.timeout:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
-		case age > limit && !trial.Works(v) && (!isBusy || w.timeout > 0):
+		case age > limit && !trial.Works(v) && (!mayTakeLong || w.timeout > 0):
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v, After: limit}
 		default:
 			waiting = append(waiting, &UnitError{Unit: g.Name, Verdict: v})

@@ -17,7 +17,7 @@ const (
 
 // availabilityOf tells how bad it is that an instance does not work.
 func availabilityOf(v record.Verdict, s record.UnitState) availability {
-	if v.Kind == record.Unhealthy && s.Run.Serving == record.ServingUnchecked {
+	if v.IsSlow(s) {
 		return lastResort
 	}
 	return down

@@ -353,10 +353,10 @@ func blameFor(site record.Service, u record.Unit, relatives []record.Unit) blame
 	result := blameUnit
 	for _, other := range relatives {
 		switch {
-		case site.Owner == ownerOf(u), !other.RollingOut(), ownerOf(other) == ownerOf(u):
+		case site.Owner == record.SiteOwner(u.Name), !other.RollingOut(), record.SiteOwner(other.Name) == record.SiteOwner(u.Name):
 		case other.Rollout.State == record.RolloutPending && !hasRolloutMove(other):
 			return blameLater
-		case ownerOf(other) == site.Owner && hasSite(u):
+		case record.SiteOwner(other.Name) == site.Owner && hasSite(u):
 			result = blameOwner
 		}
 	}
@@ -377,7 +377,7 @@ func (r *rollouts) isRestarting(u record.Unit) bool {
 func backendsOnTrial(site record.Service, b *siteBaseline, units []trial.Unit) (all []netip.AddrPort) {
 	isOwn := false
 	for _, u := range units {
-		if ownerOf(u.Unit) != site.Owner {
+		if record.SiteOwner(u.Name) != site.Owner {
 			continue
 		}
 		isOwn = true
@@ -489,7 +489,7 @@ func (r *rollouts) sitesOf(units []record.Unit) []record.Service {
 		return nil
 	}
 	return slices.DeleteFunc(r.cache.Services(), func(s record.Service) bool {
-		isTheirs := slices.ContainsFunc(units, func(u record.Unit) bool { return ownerOf(u) == s.Owner })
+		isTheirs := slices.ContainsFunc(units, func(u record.Unit) bool { return record.SiteOwner(u.Name) == s.Owner })
 		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == ""
 		return !isTheirs || !isProxied
 	})
@@ -498,9 +498,6 @@ func (r *rollouts) sitesOf(units []record.Unit) []record.Service {
 func hasSite(u record.Unit) bool {
 	return slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host != "" })
 }
-
-// ownerOf returns record.Service.Owner for the services of a unit.
-func ownerOf(u record.Unit) string { return unit.Name(u.Name).Prefix() }
 
 func namesOf(units []record.Unit) (names []string) {
 	for _, u := range units {

@@ -324,7 +324,7 @@ func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal,
 			r.Points = append(r.Points, p)
 		}
 	}
-	isOnAllMachines := func(s record.Service) bool { return s.Owner+".service" == IngressUnit && !s.Addr.IsValid() }
+	isOnAllMachines := func(s record.Service) bool { return s.Owner == record.SiteOwner(IngressUnit) && !s.Addr.IsValid() }
 	if !m.Witness && slices.ContainsFunc(o.Services, isOnAllMachines) {
 		for _, service := range o.Services {
 			if service.Host != "" {

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -91,6 +92,18 @@ type KeptData struct {
 
 // Has reports whether a volume is one of the group, or inside one.
 func (g VolumeGroup) Has(volume string) bool { return Move{Volumes: g.Volumes}.Takes(volume) }
+
+// TakesSnapshots reports whether the source has reported no obstacle to a new snapshot.
+func (g VolumeGroup) TakesSnapshots() bool { return g.WhyNoSnapshot("", true) == "" }
+
+// WhyNoSnapshot returns why the machine with the data can take no snapshot now, or "". A copy, a backup and a
+// point from before an update all need one.
+func (g VolumeGroup) WhyNoSnapshot(machineName string, isMachineUp bool) string {
+	if !isMachineUp {
+		return machineName + " is down"
+	}
+	return cmp.Or(g.Fault, g.Stuck)
+}
 
 // Holder returns the entry of a machine, or nil.
 func (g VolumeGroup) Holder(machine string) *Holder {

@@ -3,7 +3,6 @@ package record_test
 import (
 	"testing"
 
-	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -22,8 +21,11 @@ func TestWhyAGroupGetsNoSnapshot(t *testing.T) {
 		{"the data is missing", "", false, "m1 is down"},
 	} {
 		g := record.VolumeGroup{Fault: c.fault, Stuck: c.stuck}
-		if got := transition.WhyNoSnapshot(g, "m1", c.isUp); got != c.want {
+		if got := g.WhyNoSnapshot("m1", c.isUp); got != c.want {
 			t.Errorf("%+v: got %q", c, got)
+		}
+		if got := g.TakesSnapshots(); c.isUp && got != (c.want == "") {
+			t.Errorf("%+v: takes snapshots: got %v", c, got)
 		}
 	}
 }

@@ -60,16 +60,12 @@ type UnitSummary struct {
 }
 
 // WorstState returns the state that the Verdict is about, or the zero state.
-func (s UnitSummary) WorstState() UnitState { return s.stateOn(s.Verdict.Machine) }
+func (s UnitSummary) WorstState() UnitState { return s.StateOn(s.Verdict.Machine) }
 
-func (s UnitSummary) stateOn(machine string) UnitState {
+// StateOn returns the state on a machine, or the zero state.
+func (s UnitSummary) StateOn(machine string) UnitState {
 	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == machine }); i >= 0 {
 		return s.States[i]
 	}
 	return UnitState{}
-}
-
-// IsBusy reports whether the run that a verdict is about has worked, and is now too slow for its check.
-func (s UnitSummary) IsBusy(v Verdict) bool {
-	return v.Kind == Unhealthy && s.stateOn(v.Machine).Run.Serving == ServingUnchecked
 }

@@ -33,8 +33,8 @@ func (u Unit) Routes() (all []unit.Route) {
 	return all
 }
 
-// OwnerOf returns the name that the instances of a template share.
-func OwnerOf(u Unit) string { return unit.Name(u.Name).Prefix() }
+// SiteOwner returns [Service.Owner] for the services of a unit. The instances of a template have the same one.
+func SiteOwner(unitName string) string { return unit.Name(unitName).Prefix() }
 
 // Service is a frontend with the copies that serve it.
 type Service struct {

@@ -56,7 +56,7 @@ func TestOnlyAnUnhealthyUnitThatStillServesIsSlow(t *testing.T) {
 		{record.Working, record.ServingReady, false},
 	} {
 		state := record.UnitState{Run: record.Run{Serving: c.serving}}
-		if got := (record.UnitSummary{States: []record.UnitState{state}}).IsBusy(record.Verdict{Kind: c.kind}); got != c.want {
+		if got := (record.Verdict{Kind: c.kind}).IsSlow(state); got != c.want {
 			t.Errorf("%s, serving %q: got %v, want %v", c.kind, c.serving, got, c.want)
 		}
 	}
@@ -69,7 +69,7 @@ func TestTheInstancesOfATemplateOwnASiteTogether(t *testing.T) {
 		"web@1.container": "web",
 		"web-2.container": "web-2",
 	} {
-		if got := record.OwnerOf(record.Unit{Name: name}); got != want {
+		if got := record.SiteOwner(name); got != want {
 			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}

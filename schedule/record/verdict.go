@@ -252,6 +252,12 @@ func failedWith(result, detail string) Verdict {
 	return Verdict{Kind: Failing, Cause: CauseExit, Result: result, Reason: "has failed (" + result + ")", Detail: detail}
 }
 
+// IsSlow reports whether the unit has worked, and now answers too slowly for its check. Such a unit still gets
+// requests. The state is the one that the verdict is about.
+func (v Verdict) IsSlow(s UnitState) bool {
+	return v.Kind == Unhealthy && s.Run.Serving == ServingUnchecked
+}
+
 // String returns the reason with the detail.
 func (v Verdict) String() string { return v.On("") }
 

@@ -96,7 +96,7 @@ func (s *snapshot) applicationRows(loggedIn bool) (rows []applicationRow, others
 
 func isServiceOf(a record.Application, s Service) bool {
 	hasSite := slices.ContainsFunc(a.Sites, func(f unit.Frontend) bool { return f.String() == s.Frontend })
-	return hasSite && slices.ContainsFunc(a.Units, func(name string) bool { return unit.Name(name).Prefix() == s.Owner })
+	return hasSite && slices.ContainsFunc(a.Units, func(name string) bool { return record.SiteOwner(name) == s.Owner })
 }
 
 func (s *snapshot) applicationRow(a record.Application, loggedIn bool) applicationRow {

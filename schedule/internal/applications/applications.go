@@ -343,7 +343,7 @@ func (j *judge) backupOf(a record.Application) record.BackupAge {
 			b.Unsaved = append(b.Unsaved, v.Name)
 			continue
 		}
-		seesWrites := g.ID != "" && g.Stuck+g.Fault == "" && j.isInReach(g.Machine)
+		seesWrites := g.ID != "" && g.TakesSnapshots() && j.isInReach(g.Machine)
 		b.IsCurrent = b.IsCurrent && seesWrites && g.Backup.Lacks.IsZero()
 		if b.Time.IsZero() || g.Backup.Time.Before(b.Time) {
 			b.Time = g.Backup.Time

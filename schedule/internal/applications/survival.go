@@ -311,7 +311,7 @@ func (j *judge) lossOf(machine string) *loss {
 // recoveryOf returns the best way on for a group without its source.
 func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: groupname.Of(g.Volumes)}
-	isStale := g.Stuck+g.Fault != ""
+	isStale := !g.TakesSnapshots()
 	g.Fault = "supposed"
 	move, obstacle := j.layout.PlanGroupMove(g, record.MoveFailover, "")
 	points := j.layout.RecoveryPoints(g, nil)

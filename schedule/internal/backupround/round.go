@@ -19,7 +19,6 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -155,5 +154,5 @@ func (p *Progress) err() error {
 // sourceFault returns why no backup of a group can have its last writes, or "".
 func sourceFault(l *layout.Layout, g record.VolumeGroup) string {
 	source, isKnown := l.Names[g.Machine]
-	return transition.WhyNoSnapshot(g, l.MachineName(g.Machine), isKnown && !source.Down)
+	return g.WhyNoSnapshot(l.MachineName(g.Machine), isKnown && !source.Down)
 }

@@ -125,7 +125,7 @@ func (s *saver) step(ctx context.Context, g record.VolumeGroup) error {
 		isDue = true
 		withTest = true
 	}
-	awaitsSnapshot := g.Latest == "" && g.Fault+g.Stuck == ""
+	awaitsSnapshot := g.Latest == "" && g.TakesSnapshots()
 	if !isDue || awaitsSnapshot {
 		return nil
 	}

@@ -65,7 +65,7 @@ func isPartOfUndo(u record.Unit, moves []record.Move) bool {
 // group, and the update may be its cure.
 func (k *Keeper) askForPoint(ctx context.Context, g record.VolumeGroup, u record.Unit, machines []record.Machine) error {
 	isUp := slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == g.Machine })
-	reason := transition.WhyNoSnapshot(g, "its machine", isUp)
+	reason := g.WhyNoSnapshot("its machine", isUp)
 	if reason == "" {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
 		defer cancel()

@@ -91,13 +91,13 @@ func Services(units []record.Unit, machines map[string]record.Machine, states fu
 	for _, u := range served {
 		isServing := slices.ContainsFunc(states(u.Name), func(s record.UnitState) bool { return s.Run.Serving != "" })
 		for _, r := range u.Options.Routes {
-			isSame := func(s record.Service) bool { return s.Frontend == r.Frontend && s.Owner == record.OwnerOf(u) }
+			isSame := func(s record.Service) bool { return s.Frontend == r.Frontend && s.Owner == record.SiteOwner(u.Name) }
 			if u.DesiredState != record.Launched && !isServing {
 				continue
 			}
 			i := slices.IndexFunc(all, isSame)
 			if i < 0 {
-				s := record.Service{Frontend: r.Frontend, Owner: record.OwnerOf(u), Global: u.Global(), DrainTimeout: u.Options.DrainTimeout}
+				s := record.Service{Frontend: r.Frontend, Owner: record.SiteOwner(u.Name), Global: u.Global(), DrainTimeout: u.Options.DrainTimeout}
 				s.Redirect = r.Redirect
 				s.Conflict = conflict(u, r.Frontend, units, machines, func(other record.Unit) bool {
 					return other.DesiredState == record.Launched && other.Created < u.Created
@@ -113,7 +113,7 @@ func Services(units []record.Unit, machines map[string]record.Machine, states fu
 	for i, s := range all {
 		var copies []Endpoint
 		for _, u := range served {
-			if record.OwnerOf(u) == s.Owner && s.Conflict == "" {
+			if record.SiteOwner(u.Name) == s.Owner && s.Conflict == "" {
 				copies = append(copies, CopiesOf(u, states(u.Name), machines)...)
 			}
 		}
@@ -161,7 +161,7 @@ func conflict(u record.Unit, f unit.Frontend, units []record.Unit, machines map[
 	for _, other := range units {
 		wants := slices.ContainsFunc(other.Options.Routes, func(r unit.Route) bool { return r.Frontend == f })
 		switch isEverywhere := f.Host == "" && !f.Addr.IsValid(); {
-		case record.OwnerOf(other) == record.OwnerOf(u):
+		case record.SiteOwner(other.Name) == record.SiteOwner(u.Name):
 		case wants && isFirst(other):
 			return fmt.Sprintf("%s belongs to %s", f, other.Name)
 		case isEverywhere && other.DesiredState != record.Inactive && slices.Contains(other.Options.Ports, unit.Port{Number: f.Port}):

@@ -143,7 +143,7 @@ func (w Work) ExcusesProblem(u record.UnitSummary, v record.Verdict, now time.Ti
 	case v.Kind == record.Unknown, v.Kind == record.Unplaced, v.Cause == record.CauseHung:
 		return false
 	case v.Kind == record.Unhealthy: // a server fails its check until it listens
-		mayBeStarting := !u.IsBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
+		mayBeStarting := !v.IsSlow(u.StateOn(v.Machine)) && now.Before(v.Since.Add(u.StartLimit()))
 		return isJudged || mayBeStarting
 	}
 	return isJudged

@@ -21,7 +21,7 @@ func (c *Cache) Endpoints() (all []layout.Endpoint) {
 		for _, e := range layout.CopiesOf(u, c.states(u.Name), c.machines) {
 			isWanted := u.DesiredState == record.Launched && (u.Global() || u.Machine == e.Machine.ID)
 			if e.State.Run.Serving != "" {
-				all, served[record.OwnerOf(u)] = append(all, e), append(served[record.OwnerOf(u)], e)
+				all, served[record.SiteOwner(u.Name)] = append(all, e), append(served[record.SiteOwner(u.Name)], e)
 			} else if isWanted && record.Judge(u, e.State, "").OK {
 				all = append(all, e)
 			}
@@ -32,7 +32,7 @@ func (c *Cache) Endpoints() (all []layout.Endpoint) {
 		least[owner] = layout.LeastReluctance(copies)
 	}
 	return slices.DeleteFunc(all, func(e layout.Endpoint) bool {
-		return e.State.Run.Serving != "" && e.Reluctance() > least[record.OwnerOf(e.Unit)]
+		return e.State.Run.Serving != "" && e.Reluctance() > least[record.SiteOwner(e.Unit.Name)]
 	})
 }
 

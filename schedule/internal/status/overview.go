@@ -73,7 +73,7 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == record.Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
-			if s.IsBusy(s.Verdict) {
+			if s.Verdict.IsSlow(s.WorstState()) {
 				s.Problem += ": it is busy, or hangs"
 			}
 		case !s.Verdict.OK:

@@ -7,7 +7,6 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 )
 
 // view answers the questions of one Holds.Update about the units of a cluster.
@@ -16,28 +15,26 @@ type view struct {
 	now      time.Time
 	hasStore bool
 
-	launched map[string][]record.Unit // by prefix; nil until the first use
+	launched map[string][]record.Unit // by record.SiteOwner; nil until the first use
 	rollouts []record.Unit            // the units with the record of a rollout
 }
 
 // unitsOf returns a launched unit, or the launched instances of a template.
-func (v *view) unitsOf(prefix string) []record.Unit {
+func (v *view) unitsOf(owner string) []record.Unit {
 	if v.launched != nil {
-		return v.launched[prefix]
+		return v.launched[owner]
 	}
 	v.launched = map[string][]record.Unit{}
 	for _, u := range v.Units() {
 		if u.DesiredState == record.Launched {
-			v.launched[prefixOf(u.Name)] = append(v.launched[prefixOf(u.Name)], u)
+			v.launched[record.SiteOwner(u.Name)] = append(v.launched[record.SiteOwner(u.Name)], u)
 		}
 		if u.Rollout != nil {
 			v.rollouts = append(v.rollouts, u)
 		}
 	}
-	return v.launched[prefix]
+	return v.launched[owner]
 }
-
-func prefixOf(name string) string { return unit.Name(name).Prefix() }
 
 func namesOf(units []record.Unit) (names []string) {
 	for _, u := range units {
@@ -49,15 +46,15 @@ func namesOf(units []record.Unit) (names []string) {
 // unitsBehind returns the Compose services that a site depends on, directly or not, without jobs. A unit with
 // Requires= needs no such list: it stops with the other unit.
 func (v *view) unitsBehind(s record.Service) (all []record.Unit) {
-	prefixes := []string{s.Owner}
-	for i := 0; i < len(prefixes); i++ {
-		for _, u := range v.unitsOf(prefixes[i]) {
+	owners := []string{s.Owner}
+	for i := 0; i < len(owners); i++ {
+		for _, u := range v.unitsOf(owners[i]) {
 			if i > 0 && !u.Profile.Job && !u.Profile.Oneshot {
 				all = append(all, u)
 			}
 			for _, d := range u.Profile.Compose.DependsOn {
-				if !slices.Contains(prefixes, prefixOf(d.Unit)) {
-					prefixes = append(prefixes, prefixOf(d.Unit))
+				if !slices.Contains(owners, record.SiteOwner(d.Unit)) {
+					owners = append(owners, record.SiteOwner(d.Unit))
 				}
 			}
 		}
@@ -76,7 +73,7 @@ func (v *view) hasHealthyBackend(s record.Service) bool {
 
 // isAvailable reports whether a unit or another instance of it works, and is not about to stop.
 func (v *view) isAvailable(u record.Unit) bool {
-	return slices.ContainsFunc(v.unitsOf(prefixOf(u.Name)), func(instance record.Unit) bool {
+	return slices.ContainsFunc(v.unitsOf(record.SiteOwner(u.Name)), func(instance record.Unit) bool {
 		if instance.Move != nil && instance.Move.StartFirst { // one of its two copies works
 			return true
 		}

@@ -155,12 +155,3 @@ func IsAwaitedLoss(k record.KeptData, epoch string) bool {
 func HasKept(g record.VolumeGroup, snapshot string) bool {
 	return slices.ContainsFunc(g.Kept, func(k record.KeptData) bool { return k.Snapshot == snapshot })
 }
-
-// WhyNoSnapshot returns why the machine with the data of a group can take no snapshot now, or "". A backup and a
-// point from before an update both need one.
-func WhyNoSnapshot(g record.VolumeGroup, machineName string, isMachineUp bool) string {
-	if !isMachineUp {
-		return machineName + " is down"
-	}
-	return cmp.Or(g.Fault, g.Stuck)
-}

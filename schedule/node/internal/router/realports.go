@@ -34,7 +34,7 @@ func isProxyPort(s record.Service) bool {
 	return isOfProxy(s) && s.Host == "" && !s.Addr.IsValid()
 }
 
-func isOfProxy(s record.Service) bool { return s.Owner == unit.Name(ProxyUnit).Prefix() }
+func isOfProxy(s record.Service) bool { return s.Owner == record.SiteOwner(ProxyUnit) }
 
 // realPorts returns the value for t.RealPorts. proxy is ProxyUnit, or the zero Unit. The table lacks a port of
 // the proxy if another unit has it.

@@ -73,6 +73,6 @@ func (r *Router) dismissClients(ctx context.Context) {
 // OpenPorts returns the ports of users' units that name no clients.
 func (r *Router) OpenPorts() []record.Service {
 	return slices.DeleteFunc(slices.Clone(r.current().Services), func(s record.Service) bool {
-		return s.Host != "" || s.AllowFrom != nil || s.Owner == unit.Name(ProxyUnit).Prefix() && r.https.wanted.Load() != nil
+		return s.Host != "" || s.AllowFrom != nil || s.Owner == record.SiteOwner(ProxyUnit) && r.https.wanted.Load() != nil
 	})
 }
