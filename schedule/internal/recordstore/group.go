@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -41,8 +42,8 @@ func (r *Registry) UpdateVolumeGroup(ctx context.Context, id string, change func
 		if err := change(g); err != nil {
 			return 0, err
 		}
-		ttl := tidyGroup(g)
-		if err := checkTransition(id, before, *g); err != nil {
+		ttl := transition.Tidy(g)
+		if err := transition.Check(id, before, *g); err != nil {
 			return 0, err
 		}
 		return ttl, r.handOverBackup(ctx, before, *g)
@@ -61,7 +62,7 @@ func (r *Registry) ForgetKept(ctx context.Context, name string) error {
 		return err
 	}
 	return r.UpdateVolumeGroup(ctx, id, func(g *record.VolumeGroup) error {
-		forgetKept(g, name)
+		transition.KeptForgotten(g, name)
 		return nil
 	})
 }
@@ -70,7 +71,7 @@ func (r *Registry) ForgetKept(ctx context.Context, name string) error {
 func (r *Registry) leaveGroups(ctx context.Context, l *layout.Layout, m record.Move) (err error) {
 	for _, old := range l.Groups {
 		err = errors.Join(err, r.UpdateVolumeGroup(ctx, old.ID, func(g *record.VolumeGroup) error {
-			leaveGroup(g, m)
+			transition.VolumesMoved(g, m)
 			return nil
 		}))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -55,7 +56,7 @@ func (r *Registry) switchGroup(ctx context.Context, l *layout.Layout, m record.M
 		if _, err := r.CurrentMove(ctx, m); err != nil || g.Epoch == m.Group.Epoch {
 			return err
 		}
-		switchTo(g, m, l.Machines[m.To].Endpoint, r.Now())
+		transition.Switched(g, m, l.Machines[m.To].Endpoint, r.Now())
 		return nil
 	})
 }

@@ -1,11 +1,11 @@
-// Package transition has the changes that the machines and the engine make to a record.VolumeGroup. Each is a
-// pure function, which the caller passes to Registry.UpdateVolumeGroup. That checks the invariants before it writes.
+// Package transition has each change to a record.VolumeGroup, and the invariants of that record. A change is a pure
+// function, which the caller passes to Registry.UpdateVolumeGroup. That calls Tidy and Check before it writes.
 //
-//	group.go    the volumes, their copies, and kept data
-//	backup.go   the backups
-//	update.go   the recovery points from before updates
-//
-// The changes that the methods of the Registry make stand beside the invariants, in registry/grouprules.go.
+//	group.go      the volumes, their copies, and kept data
+//	move.go       moves, fail-overs and restores
+//	backup.go     the backups
+//	update.go     the recovery points from before updates
+//	invariant.go  what holds after each change
 package transition
 
 import (
@@ -154,4 +154,14 @@ func IsAwaitedLoss(k record.KeptData, epoch string) bool {
 // HasKept reports whether the record names a snapshot as kept data.
 func HasKept(g record.VolumeGroup, snapshot string) bool {
 	return slices.ContainsFunc(g.Kept, func(k record.KeptData) bool { return k.Snapshot == snapshot })
+}
+
+// KeptForgotten gives up kept data. Its machine then deletes it.
+func KeptForgotten(g *record.VolumeGroup, name string) {
+	for _, k := range g.Kept {
+		if k.Name == name && k.Snapshot != "" && k.Update == nil {
+			g.Covered = append(g.Covered, k.Snapshot)
+		}
+	}
+	g.Kept = slices.DeleteFunc(g.Kept, func(k record.KeptData) bool { return k.Name == name })
 }
