@@ -61,7 +61,7 @@ func printApplications(all []record.Application) {
 	var reasons []string
 	names := map[string][]string{} // by reason
 	for _, a := range all {
-		name := terminal.Cell(cmp.Or(a.Name, "(none)"))
+		name := terminal.Cell(cmp.Or(string(a.Name), "(none)"))
 		url := "-"
 		if len(a.URLs) > 0 {
 			url = terminal.Cell(a.URLs[0])

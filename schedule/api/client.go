@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -156,7 +157,15 @@ func (c *Client) Machines(ctx context.Context) ([]Machine, error) {
 
 // Units returns all units, sorted by name.
 func (c *Client) Units(ctx context.Context) ([]Unit, error) {
-	return all(ctx, c, "units", nil, func(p unitPage) ([]Unit, string) { return p.Units, p.NextPageToken })
+	units, err := all(ctx, c, "units", nil, func(p unitPage) ([]Unit, string) { return p.Units, p.NextPageToken })
+	own := map[string]record.ApplicationName{}
+	for _, u := range units {
+		own[u.Name] = u.OwnApplication
+	}
+	for i, u := range units {
+		units[i].Application = record.ApplicationOf(u.Name, func(name string) record.ApplicationName { return own[name] })
+	}
+	return units, err
 }
 
 // States returns the states of a unit, or of all units if the name is empty, sorted by unit
@@ -191,7 +200,22 @@ func all[P, T any](ctx context.Context, c *Client, path string, query url.Values
 
 // Unit returns one unit. If it does not exist, the error matches registry.ErrUnitNotFound.
 func (c *Client) Unit(ctx context.Context, name string) (Unit, error) {
-	return get[Unit](ctx, c, unitPath(name), nil)
+	u, err := get[Unit](ctx, c, unitPath(name), nil)
+	if err != nil {
+		return u, err
+	}
+	u.Application = record.ApplicationOf(name, func(other string) record.ApplicationName {
+		if other == name {
+			return u.OwnApplication
+		}
+		var template Unit
+		template, err = get[Unit](ctx, c, unitPath(other), nil)
+		return template.OwnApplication
+	})
+	if errors.Is(err, recordstore.ErrUnitNotFound) { // an instance needs no template
+		return u, nil
+	}
+	return u, err
 }
 
 // PutUnit creates a unit, replaces its file, or changes its desired state. If u has no

@@ -53,3 +53,13 @@ func MatchUnits(units []Unit, pattern string) (found []Unit) {
 	}
 	return found
 }
+
+// ApplicationUnits returns the units that belong to an application, without its templates.
+func ApplicationUnits(units []Unit, application record.ApplicationName) (found []Unit) {
+	for _, u := range units {
+		if u.Application == application && !unit.Name(u.Name).IsTemplate() {
+			found = append(found, u)
+		}
+	}
+	return found
+}

@@ -62,7 +62,7 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
-	if err := require(r, RoleAdmin); err != nil && (len(body.Options) > 0 || body.Application != "") {
+	if err := require(r, RoleAdmin); err != nil && (len(body.Options) > 0 || body.OwnApplication != "") {
 		return err
 	}
 	file, err := checkUnit(body, name)
@@ -80,18 +80,18 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 		return failure(http.StatusConflict, "unit does not exist and options field empty")
 	case errors.Is(err, recordstore.ErrUnitNotFound):
 		err = s.reg.CreateUnit(r.Context(), name, file, newState)
-		if err == nil && body.Application != "" {
-			err = s.reg.SetApplication(r.Context(), name, body.Application)
+		if err == nil && body.OwnApplication != "" {
+			err = s.reg.SetApplication(r.Context(), name, string(body.OwnApplication))
 		}
 		return sendResult(w, http.StatusCreated, s.record(r, err, name, fmt.Sprintf("created %s as %s, with the file %s", name, newState, hash.Short())))
-	case err == nil && body.Application != "" && body.Application != old.Application:
-		err = s.record(r, s.reg.SetApplication(r.Context(), name, body.Application), name, "put "+name+" into the application "+body.Application)
+	case err == nil && body.OwnApplication != "" && body.OwnApplication != old.OwnApplication:
+		err = s.record(r, s.reg.SetApplication(r.Context(), name, string(body.OwnApplication)), name, "put "+name+" into the application "+string(body.OwnApplication))
 	}
 	replaced := fmt.Sprintf("replaced the file %s of %s with %s", old.Hash.Short(), name, hash.Short())
 	switch {
 	case err != nil:
 		return err
-	case len(body.Options) == 0 && body.DesiredState == "" && body.Application != "":
+	case len(body.Options) == 0 && body.DesiredState == "" && body.OwnApplication != "":
 		return sendResult(w, http.StatusNoContent, nil)
 	case len(body.Options) > 0 && canRollOut(old, body.DesiredState, file) && (old.RollingOut() || hash != old.Hash):
 		return sendResult(w, http.StatusAccepted, s.record(r, s.reg.RollOut(r.Context(), name, file), name, replaced))
@@ -126,7 +126,7 @@ func checkUnit(body Unit, name string) (*unit.File, error) {
 	if err := unit.CheckName(name); err != nil {
 		return nil, err
 	}
-	if len(body.Application) > maxApplication {
+	if len(body.OwnApplication) > maxApplication {
 		return nil, fmt.Errorf("the name of an application has at most %d bytes", maxApplication)
 	}
 	file, err := body.File()

@@ -374,13 +374,8 @@ func (c *Client) selectUnits(ctx context.Context, selects func(Unit) bool, retry
 	for retry && err != nil && !isRefusal(err) && wait.Sleep(ctx, time.Second) == nil {
 		units, err = c.Units(ctx)
 	}
-	applications := map[string]string{}
-	for _, u := range units {
-		applications[u.Name] = u.Application
-	}
 	selected := map[string]bool{}
 	for _, u := range units {
-		u.Application = cmp.Or(u.Application, applications[unit.Name(u.Name).Template()])
 		if !unit.Name(u.Name).IsTemplate() && selects(u) {
 			selected[u.Name] = true
 		}

@@ -25,8 +25,10 @@ type Unit struct {
 	MachineID string   `json:"machineID,omitempty"`
 	Name      string   `json:"name,omitempty"`
 	Options   []Option `json:"options,omitempty"`
-	// Application is the name of the application that the unit belongs to. A request without one keeps it.
-	Application string `json:"application,omitempty"`
+	// Application is the application that the unit belongs to. A Client sets it at each read, and never sends it.
+	Application record.ApplicationName `json:"-"`
+	// OwnApplication is the stored value, which an instance may leave to its template. A request without one keeps it.
+	OwnApplication record.ApplicationName `json:"application,omitempty"`
 	// HiddenHash is set if the server has hidden values in Options, see [RoleRead]. It is the hash of the real file.
 	HiddenHash string `json:"hiddenHash,omitempty"`
 }
@@ -60,7 +62,9 @@ func NewUnit(name string, f *unit.File, desired record.State) Unit {
 
 // Stored returns the unit as the registry has it, as far as the API tells.
 func (u Unit) Stored() (record.Unit, error) {
-	stored := record.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID, Application: u.Application}
+	stored := record.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID}
+	stored.Application = u.Application
+	stored.OwnApplication = u.OwnApplication
 	if u.ActualState == record.Launched {
 		stored.LaunchedOn = u.MachineID
 	}
@@ -88,12 +92,12 @@ func convert[From, To any](list []From, to func(From) To) (all []To) {
 
 func unitOf(u record.Unit) Unit {
 	return Unit{
-		ActualState:  u.ActualState,
-		DesiredState: u.DesiredState,
-		MachineID:    u.Machine,
-		Name:         u.Name,
-		Options:      optionsOf(u.File),
-		Application:  u.Application,
+		ActualState:    u.ActualState,
+		DesiredState:   u.DesiredState,
+		MachineID:      u.Machine,
+		Name:           u.Name,
+		Options:        optionsOf(u.File),
+		OwnApplication: u.OwnApplication,
 	}
 }
 

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,20 +15,11 @@ import (
 	"github.com/strakeproject/strake/unit/bundle"
 )
 
-// Application is the name under which a folder was applied, with its units in the cluster.
-type Application struct {
-	Name  string
-	Units []string // sorted; with the instances of its templates
-}
-
-// Applications lists the applications by name. The units without one come first, under the empty name.
-func Applications(ctx context.Context, client *api.Client) (all []Application, _ error) {
+// Applications returns the sorted names of the units of each application, with its templates and their instances.
+// The units without an application are under the empty name.
+func Applications(ctx context.Context, client *api.Client) (map[record.ApplicationName][]string, error) {
 	c, err := readCluster(ctx, client)
-	byName := c.applications()
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		all = append(all, Application{name, byName[name]})
-	}
-	return all, err
+	return c.applications(), err
 }
 
 // NewDestroyPlan returns the plan that destroys all units of an application. It deletes no data.
@@ -39,26 +29,30 @@ func NewDestroyPlan(ctx context.Context, client *api.Client, application string)
 		return nil, err
 	}
 	p, byName := &Plan{}, c.applications()
-	if delete(byName, ""); byName[application] == nil {
+	if delete(byName, ""); byName[record.ApplicationName(application)] == nil {
 		err = fmt.Errorf("application %q does not exist", application)
-		if meant := spelling.Suggest(application, slices.Sorted(maps.Keys(byName))); meant != "" {
+		var known []string
+		for _, name := range slices.Sorted(maps.Keys(byName)) {
+			known = append(known, string(name))
+		}
+		if meant := spelling.Suggest(application, known); meant != "" {
 			err = fmt.Errorf("%w, did you mean %q?", err, meant)
 		}
 		return nil, err
 	}
-	for _, name := range byName[application] {
+	for _, name := range byName[record.ApplicationName(application)] {
 		p.Changes = append(p.Changes, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
 	return p, nil
 }
 
-// applicationOf returns the application of a unit, or else that of its template.
-func (c cluster) applicationOf(name string) string {
-	return cmp.Or(c.units[name].Application, c.units[unit.Name(name).Template()].Application)
+// applicationOf also knows a unit that the cluster does not have yet.
+func (c cluster) applicationOf(name string) record.ApplicationName {
+	return record.ApplicationOf(name, func(name string) record.ApplicationName { return c.units[name].OwnApplication })
 }
 
-func (c cluster) applications() map[string][]string {
-	byName := map[string][]string{}
+func (c cluster) applications() map[record.ApplicationName][]string {
+	byName := map[record.ApplicationName][]string{}
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		byName[c.applicationOf(name)] = append(byName[c.applicationOf(name)], name)
 	}
@@ -70,7 +64,7 @@ func (c cluster) applications() map[string][]string {
 func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err error) {
 	this := "this folder"
 	if id.name != "" {
-		this = "the application " + id.name
+		this = "the application " + string(id.name)
 	}
 	for _, u := range units {
 		present := c.applicationOf(u.Name)
@@ -80,7 +74,7 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 				present, this)).String()))
 			continue
 		}
-		if own := c.units[u.Name].Application; id.name != own && id.name != "" && (own == "" || o.Application != "" || !id.same[own]) {
+		if own := c.units[u.Name].OwnApplication; id.name != own && id.name != "" && (own == "" || o.Application != "" || !id.same[own]) {
 			p.applications[u.Name] = id.name
 		}
 		for _, v := range c.newVolumes(u) {
@@ -126,7 +120,7 @@ func (p *Plan) recordApplications(ctx context.Context, c *api.Client) error {
 		if !p.exists[name] {
 			return struct{}{}, nil
 		}
-		return struct{}{}, c.PutUnit(ctx, api.Unit{Name: name, Application: p.applications[name]})
+		return struct{}{}, c.PutUnit(ctx, api.Unit{Name: name, OwnApplication: p.applications[name]})
 	})
 	if err != nil {
 		return fmt.Errorf("record the application: %w", err)

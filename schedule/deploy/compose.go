@@ -76,12 +76,12 @@ func (c cluster) isFromSkipped(service string, f Folder, id identity) bool {
 	switch {
 	case f.Skipped.Has != nil && f.Skipped.Has(service):
 		return true
-	case application != "" && application == f.Skipped.project:
+	case application != "" && string(application) == f.Skipped.project:
 		return true
 	case application != "":
 		return id.same[application] || id.hasOrigin(application) || slices.ContainsFunc(f.Units, isSibling)
 	case f.Skipped.Has != nil:
 		return false
 	}
-	return strings.HasPrefix(service, cmp.Or(f.Skipped.project, id.name)+"-") || slices.Contains(c.pruned, service)
+	return strings.HasPrefix(service, cmp.Or(f.Skipped.project, string(id.name))+"-") || slices.Contains(c.pruned, service)
 }

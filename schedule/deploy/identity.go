@@ -58,18 +58,18 @@ func inferName(dir fs.FS, firstUnit string) (string, error) {
 
 // identity says which application a folder is.
 type identity struct {
-	name       string          // for the units that have none; "" if the folder has no name
-	same       map[string]bool // the applications that the folder may change, and ""
-	isInferred bool            // the caller has stated no name
-	origin     string          // an inferred name without its unit; "" for a stated name
+	name       record.ApplicationName          // for the units that have none; "" if the folder has no name
+	same       map[record.ApplicationName]bool // the applications that the folder may change, and ""
+	isInferred bool                            // the caller has stated no name
+	origin     string                          // an inferred name without its unit; "" for a stated name
 }
 
 // hasOrigin reports whether an application may have its name from the same program, or from a directory of the same name.
-func (id identity) hasOrigin(application string) bool {
+func (id identity) hasOrigin(application record.ApplicationName) bool {
 	if id.origin == "" {
 		return false
 	}
-	return application == id.origin || path.Dir(application) == id.origin
+	return string(application) == id.origin || path.Dir(string(application)) == id.origin
 }
 
 // identify finds the applications of a folder:
@@ -78,15 +78,15 @@ func (id identity) hasOrigin(application string) bool {
 //  2. Each application of which it has all units. So a checkout in a new directory continues the application.
 //  3. With an inferred name: each application of the same origin with which it shares a unit.
 func (c cluster) identify(f Folder, o PlanOptions) identity {
-	id := identity{name: cmp.Or(o.Application, f.Name), same: map[string]bool{"": true}}
+	id := identity{name: record.ApplicationName(cmp.Or(o.Application, f.Name)), same: map[record.ApplicationName]bool{"": true}}
 	id.isInferred = o.Application == "" && f.Name != "" && f.Name == f.inferredName
 	byName := c.applications()
 	delete(byName, "")
 	if id.isInferred {
 		id.name, id.origin = f.freeName(byName)
 	}
-	isMissing := func(name string) bool { return c.units[name].Application != "" && !f.has(name) }
-	var continued []string
+	isMissing := func(name string) bool { return c.units[name].OwnApplication != "" && !f.has(name) }
+	var continued []record.ApplicationName
 	for name, units := range byName {
 		hasAll := !slices.ContainsFunc(units, isMissing)
 		sharesUnit := id.hasOrigin(name) && slices.ContainsFunc(units, f.has)
@@ -104,17 +104,19 @@ func (c cluster) identify(f Folder, o PlanOptions) identity {
 
 // freeName returns a name for a folder with an inferred name, and its origin. The name is unused, or its
 // application shares a unit with the folder.
-func (f Folder) freeName(byName map[string][]string) (name, origin string) {
-	isForeign := func(name string) bool { return byName[name] != nil && !slices.ContainsFunc(byName[name], f.has) }
+func (f Folder) freeName(byName map[record.ApplicationName][]string) (name record.ApplicationName, origin string) {
+	isForeign := func(name record.ApplicationName) bool {
+		return byName[name] != nil && !slices.ContainsFunc(byName[name], f.has)
+	}
 	origin = f.Name
 	separator := "/" // no directory has such a name
 	if isGenerated := strings.Contains(f.Name, "/"); isGenerated {
 		origin = path.Dir(f.Name)
 		separator = "-"
 	}
-	name = f.Name
+	name = record.ApplicationName(f.Name)
 	for n := 2; isForeign(name); n++ {
-		name = fmt.Sprint(f.Name, separator, n)
+		name = record.ApplicationName(fmt.Sprint(f.Name, separator, n))
 	}
 	return name, origin
 }

@@ -105,7 +105,7 @@ func TestEmbeddedFoldersAreApplications(t *testing.T) {
 		w.wantPruned(embeddedShop, "start shop.service\n")
 		w.wantPruned(blog, "start blog.service\n")
 		w.wantPruned(embeddedShop, "")
-		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `\[{deploy.test/blog/blog.service \S+ {deploy.test/shop.service \S+ <nil>`)
+		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `map\[deploy.test/blog/blog.service:\S+ deploy.test/shop.service:\S+ <nil>`)
 	})
 }
 
@@ -127,7 +127,7 @@ func TestDirectoriesWithOneNameAndNoCommonUnitAreTwoApplications(t *testing.T) {
 		w.wantPruned(dir("blog", "db", "web"), spared+"start blog-db.container\nstart blog-web.container\n")
 		w.wantPruned(dir("blog", "web"), spared+"destroy blog-db.container\n")
 		w.wantPruned(dir("shop", "web"), spared+"destroy shop-db.container\n")
-		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `\[{deploy \[shop-web.container\]} {deploy/2 \[blog-web.container\]}\] <nil>`)
+		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `map\[deploy:\[shop-web.container\] deploy/2:\[blog-web.container\]\] <nil>`)
 	})
 }
 

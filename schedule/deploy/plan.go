@@ -35,8 +35,8 @@ type Plan struct {
 	units     map[string]Unit
 	scales    map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
 
-	applications map[string]string // by unit, where it changes
-	exists       map[string]bool   // the units of the cluster
+	applications map[string]record.ApplicationName // by unit, where it changes
+	exists       map[string]bool                   // the units of the cluster
 
 	search   *dataSearch // nil if the plan only destroys units
 	searched []string    // the units that it examines
@@ -173,7 +173,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	if err != nil {
 		return nil, err
 	}
-	p, units := &Plan{units: map[string]Unit{}, applications: map[string]string{}, exists: map[string]bool{}}, slices.Clone(f.Units)
+	p, units := &Plan{units: map[string]Unit{}, applications: map[string]record.ApplicationName{}, exists: map[string]bool{}}, slices.Clone(f.Units)
 	id := c.identify(f, o)
 	for name := range c.units {
 		p.exists[name] = true
@@ -451,7 +451,7 @@ func (p *Plan) send(ctx context.Context, c *api.Client, change Change) (err erro
 		err = c.RequestStart(ctx, u.Name)
 	} else {
 		next := api.NewUnit(u.Name, u.File, u.DesiredState)
-		next.Application = p.applications[u.Name]
+		next.OwnApplication = p.applications[u.Name]
 		err = c.PutUnit(ctx, next)
 	}
 	if err != nil {

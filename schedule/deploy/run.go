@@ -109,7 +109,7 @@ type runStart struct {
 // runSource is the service of a Run, with its images.
 type runSource struct {
 	unit.Unit
-	application string
+	application record.ApplicationName
 }
 
 // projectName returns the Compose project that a folder means, or "".
@@ -315,13 +315,13 @@ func (s runStart) oneOff(service unit.Unit) (unit.Unit, error) {
 	return oneOff, nil
 }
 
-func (r *Run) start(ctx context.Context, f *unit.File, application string, o WaitOptions) error {
+func (r *Run) start(ctx context.Context, f *unit.File, application record.ApplicationName, o WaitOptions) error {
 	stored, err := record.Unit{Name: r.Unit, DesiredState: record.Launched}.WithFile(f)
 	if err != nil {
 		return fmt.Errorf("%s: %w", r.Unit, err)
 	}
 	next := api.NewUnit(r.Unit, f, record.Launched)
-	next.Application = application
+	next.OwnApplication = application
 	if err := r.client.PutUnit(ctx, next); err != nil {
 		return fmt.Errorf("start %s: %w", r.Unit, err)
 	}

@@ -73,7 +73,7 @@ func TestARunStartsOnlyWhatItsServiceNeeds(t *testing.T) {
 		w.ok(err)
 		w.want([]int{len(u.Options.Ports), len(u.Options.Routes)}, `\[0 0\]`)
 		w.want(u.Profile.Volumes, ".*shop.compose/state.*")
-		w.want(u.Options.MachineID+" "+u.Application+" "+u.File.Value("Container", "User"), "m1 shop 7:8")
+		w.want(u.Options.MachineID+" "+string(u.Application)+" "+u.File.Value("Container", "User"), "m1 shop 7:8")
 		w.want(u.File.Values("Container", "Network"), `\[shop_default.network\]`)
 		w.ok(run.Close(w.Context()))
 		w.want(runner.Running(), `\[shop-db.container\]`)

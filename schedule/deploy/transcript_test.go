@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -62,7 +63,11 @@ func (w *world) command(d *datadriven.TestData, last *application) (out string, 
 		return out, err
 	case "applications":
 		all, err := deploy.Applications(ctx, w.client)
-		return fmt.Sprintln(all), err
+		var rows []string
+		for _, name := range slices.Sorted(maps.Keys(all)) {
+			rows = append(rows, fmt.Sprintf("{%s %v}", name, all[name]))
+		}
+		return fmt.Sprintln(rows), err
 	case "destroy-application":
 		plan, err := deploy.NewDestroyPlan(ctx, w.client, d.CmdArgs[0].Key)
 		if err != nil {

@@ -261,7 +261,7 @@ func TestTheDataOfAScaledInstanceBelongsToItsApplication(t *testing.T) {
 		w.scaleTo("cache=1")
 		volumes, err := w.client.Volumes(w.Context())
 		w.ok(err)
-		w.want(volumes[0].Name+" "+volumes[0].Application, "cache-1 shop")
+		w.want(volumes[0].Name+" "+string(volumes[0].Application), "cache-1 shop")
 	})
 }
 

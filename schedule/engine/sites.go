@@ -13,7 +13,6 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -468,13 +467,8 @@ func (r *rollouts) awaitLook(begin time.Time) {
 // relatives returns a unit, and the others of its group and its application.
 func (r *rollouts) relatives(u record.Unit) (all []record.Unit) {
 	group := r.layout.Group(u.Name)
-	units := transition.WithApplications(r.units)
-	var application string
-	if i := slices.IndexFunc(units, func(other record.Unit) bool { return other.Name == u.Name }); i >= 0 {
-		application = units[i].Application
-	}
-	for _, other := range units {
-		isInApplication := application != "" && other.Application == application
+	for _, other := range r.units {
+		isInApplication := u.Application != "" && other.Application == u.Application
 		if other.Name == u.Name || isInApplication || slices.Contains(group, other.Name) {
 			all = append(all, other)
 		}

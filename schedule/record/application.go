@@ -9,10 +9,22 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// ApplicationName names an application. It is empty for the units and volumes that belong to none.
+type ApplicationName string
+
+// ApplicationOf returns the application that a unit belongs to: its own, or else that of its template. The function own
+// returns the stored value of a unit, and "" for a missing unit. A unit from a read has the result in Unit.Application.
+func ApplicationOf(unitName string, own func(unitName string) ApplicationName) ApplicationName {
+	if name := own(unitName); name != "" || unit.Name(unitName).Instance() == "" {
+		return name
+	}
+	return own(unit.Name(unitName).Template())
+}
+
 // Application is the state of an application: its row in "strake status" and on the web page.
 type Application struct {
 	// Name is empty for the row of the units and volumes that belong to no application.
-	Name string
+	Name ApplicationName
 	// Units has sorted names, without templates. It is empty if only the data of the application is left.
 	Units   []string
 	Volumes []Volume

@@ -118,7 +118,7 @@ func (g VolumeGroup) applications(volumes []Volume) (names []string) {
 	for _, v := range volumes {
 		isInGroup := !v.Forgotten && v.Machine == g.Machine && g.Has(v.Name)
 		if isInGroup && v.Application != "" {
-			names = append(names, v.Application)
+			names = append(names, string(v.Application))
 		}
 	}
 	slices.Sort(names)

@@ -30,10 +30,10 @@ type Update struct {
 
 // UnitVersion is a unit with one of its files.
 type UnitVersion struct {
-	Unit        string `json:"name"`
-	Hash        string `json:"hash,omitempty"`
-	State       State  `json:"state,omitempty"`
-	Application string `json:"application,omitempty"`
+	Unit        string          `json:"name"`
+	Hash        string          `json:"hash,omitempty"`
+	State       State           `json:"state,omitempty"`
+	Application ApplicationName `json:"application,omitempty"`
 	// Gone is the time since which the unit is destroyed. An update that follows soon has replaced it.
 	Gone time.Time `json:"gone,omitzero"`
 }
@@ -54,12 +54,11 @@ func (g VolumeGroup) Affects(u Unit) bool {
 	if u.Profile.Compose.OneOff {
 		return false
 	}
-	application := u.ApplicationName()
-	isRelated := application != "" && hasApplication(g.Version, application)
+	isRelated := u.Application != "" && hasApplication(g.Version, u.Application)
 	return isRelated || slices.Contains(g.Units, u.Name)
 }
 
-func hasApplication(units []UnitVersion, name string) bool {
+func hasApplication(units []UnitVersion, name ApplicationName) bool {
 	return slices.ContainsFunc(units, func(v UnitVersion) bool { return v.Application == name })
 }
 

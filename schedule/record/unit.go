@@ -157,13 +157,12 @@ type Unit struct {
 	Guest *Guest
 	// Supplies is by machine ID. It must not be changed.
 	Supplies map[string]Supply
-	// Application is the name that SetApplication has given, or "". An instance without one belongs to the
-	// application of its template.
-	Application string
+	// Application is the application that the unit belongs to, see [ApplicationOf].
+	Application ApplicationName
+	// OwnApplication is the name that SetApplication has stored for this very unit, or "".
+	OwnApplication ApplicationName `json:"-"`
 	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
 	Runs []JobRun `json:"-"`
-
-	TemplateApplication string
 
 	// Stored is for the registry.
 	Stored stored.Unit `json:"-"`
@@ -171,10 +170,6 @@ type Unit struct {
 
 // Global reports whether the unit runs on all machines that match its options.
 func (u Unit) Global() bool { return u.Options.Global }
-
-// ApplicationName returns the application that the unit belongs to: its own, or else that of its template.
-// Registry.Unit reads no template, so its result knows only the unit's own application.
-func (u Unit) ApplicationName() string { return cmp.Or(u.Application, u.TemplateApplication) }
 
 // Schedulable returns the unit in the form that package schedule uses. Engine and agents
 // both call it, so that they make the same decisions.

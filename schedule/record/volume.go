@@ -92,7 +92,7 @@ type Volume struct {
 	// The record remains so that an older pin cannot bring it back.
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Application is that of its users. It stays when they are destroyed.
-	Application string `json:"application,omitempty"`
+	Application ApplicationName `json:"application,omitempty"`
 	// Epoch identifies the data, see [unit.Containers]. Each move gives it a new one.
 	Epoch string `json:"epoch,omitempty"`
 	// OwnerIDs has the numeric IDs of each Owner= of its users, by name. It is set from cluster level 7 on.

@@ -2,10 +2,12 @@ package fleetctl
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 type applicationCmd struct {
@@ -31,19 +33,19 @@ func (c *applicationListCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Error retrieving the status: %v", err)
 	}
-	columns := map[string]column[deploy.Application]{
-		"application": func(_ context.Context, e deploy.Application) string { return e.Name },
-		"units":       func(_ context.Context, e deploy.Application) string { return strings.Join(e.Units, ",") },
-		"state": func(_ context.Context, e deploy.Application) string {
-			if i := slices.IndexFunc(e.Units, func(name string) bool { u, ok := status.Units[name]; return ok && !u.Verdict.OK }); i >= 0 {
-				return string(status.Units[e.Units[i]].Verdict.Kind)
+	columns := map[string]column[record.ApplicationName]{
+		"application": func(_ context.Context, name record.ApplicationName) string { return string(name) },
+		"units":       func(_ context.Context, name record.ApplicationName) string { return strings.Join(all[name], ",") },
+		"state": func(_ context.Context, name record.ApplicationName) string {
+			if i := slices.IndexFunc(all[name], func(member string) bool { u, ok := status.Units[member]; return ok && !u.Verdict.OK }); i >= 0 {
+				return string(status.Units[all[name][i]].Verdict.Kind)
 			}
 			return "ok"
 		},
 	}
 	fields, err := parseFields(a, c.Fields, columns)
 	if err == nil {
-		printTable(ctx, a.out, c.tableFlags, fields, columns, all)
+		printTable(ctx, a.out, c.tableFlags, fields, columns, slices.Sorted(maps.Keys(all)))
 	}
 	return err
 }

@@ -203,13 +203,7 @@ func (c *journalCmd) matchingUnits(ctx context.Context, a *app, arg string) ([]a
 		}
 		return matching, nil
 	}
-	owners := map[string]string{}
-	for _, u := range all {
-		owners[u.Name] = u.Application
-	}
-	all = slices.DeleteFunc(all, func(u api.Unit) bool {
-		return unit.Name(u.Name).IsTemplate() || cmp.Or(u.Application, owners[unit.Name(u.Name).Template()]) != cmp.Or(arg, c.Application)
-	})
+	all = api.ApplicationUnits(all, c.applicationFor(arg))
 	switch {
 	case len(all) > 0:
 		return all, nil
@@ -217,6 +211,11 @@ func (c *journalCmd) matchingUnits(ctx context.Context, a *app, arg string) ([]a
 		return nil, a.fail("Application %s does not exist.", c.Application)
 	}
 	return nil, a.fail("Unit %s does not exist%s.", name, a.hintAtWhole(ctx, arg))
+}
+
+// applicationFor returns the application that an argument may name. The empty argument stands for the flag.
+func (c *journalCmd) applicationFor(arg string) record.ApplicationName {
+	return record.ApplicationName(cmp.Or(arg, c.Application))
 }
 
 // selector returns a test for the units of an argument, which also knows later ones. The units are from matchingUnits.
@@ -228,7 +227,7 @@ func (c *journalCmd) selector(arg string, units []api.Unit) func(api.Unit) bool 
 	case isOneUnit:
 		return func(u api.Unit) bool { return u.Name == units[0].Name }
 	}
-	return func(u api.Unit) bool { return u.Application == cmp.Or(arg, c.Application) || u.Name == units[0].Name }
+	return func(u api.Unit) bool { return u.Application == c.applicationFor(arg) || u.Name == units[0].Name }
 }
 
 func logsOf(ctx context.Context, a *app, u api.Unit) ([]api.UnitLog, error) {

@@ -49,8 +49,8 @@ type rolloutRow struct {
 	Message string
 }
 
-func applicationPath(name string) string {
-	return "/applications/" + url.PathEscape(cmp.Or(name, noApplication))
+func applicationPath(name record.ApplicationName) string {
+	return "/applications/" + url.PathEscape(cmp.Or(string(name), noApplication))
 }
 
 // judgeApplications is the default of Status.Applications.
@@ -66,7 +66,7 @@ func (s *snapshot) judgeApplications() []record.Application {
 
 // application returns the application for a segment of a path, or nil.
 func (s *snapshot) application(segment string) *record.Application {
-	i := slices.IndexFunc(s.Applications, func(a record.Application) bool { return cmp.Or(a.Name, noApplication) == segment })
+	i := slices.IndexFunc(s.Applications, func(a record.Application) bool { return cmp.Or(string(a.Name), noApplication) == segment })
 	if i < 0 {
 		return nil
 	}
@@ -102,7 +102,7 @@ func isServiceOf(a record.Application, s Service) bool {
 func (s *snapshot) applicationRow(a record.Application, loggedIn bool) applicationRow {
 	row := applicationRow{
 		Application: a,
-		Title:       cmp.Or(a.Name, noApplicationTitle),
+		Title:       cmp.Or(string(a.Name), noApplicationTitle),
 		Path:        applicationPath(a.Name),
 		Works:       healthCell(a.Health),
 		Survives:    survivalCell(a.Survival, loggedIn),

@@ -187,14 +187,14 @@ func (s *snapshot) unitRow(u record.UnitSummary) unitRow {
 
 // byApplication groups sorted rows in place. The application with the most urgent unit comes first.
 func byApplication(rows []unitRow) []unitRow {
-	first := map[string]int{}
+	first := map[record.ApplicationName]int{}
 	for i, r := range slices.Backward(rows) {
 		first[r.Application] = i
 	}
 	slices.SortStableFunc(rows, func(a, b unitRow) int { return first[a.Application] - first[b.Application] })
 	for i, r := range rows {
 		if (i == 0 || r.Application != rows[i-1].Application) && (r.Application != "" || len(first) > 1) {
-			rows[i].Heading = cmp.Or(r.Application, noApplicationTitle)
+			rows[i].Heading = cmp.Or(string(r.Application), noApplicationTitle)
 		}
 	}
 	return rows

@@ -42,13 +42,13 @@ func (v View) Judge() []record.Application {
 	if v.Overview.Layout == nil {
 		return nil
 	}
-	members := map[string][]record.UnitSummary{}
-	owners := map[string]string{}
+	members := map[record.ApplicationName][]record.UnitSummary{}
+	owners := map[string]record.ApplicationName{}
 	for _, u := range v.Overview.Units {
 		members[u.Application] = append(members[u.Application], u)
 		owners[u.Name] = u.Application
 	}
-	volumes := map[string][]record.Volume{}
+	volumes := map[record.ApplicationName][]record.Volume{}
 	for _, volume := range v.Volumes {
 		for _, name := range applicationsOf(volume, owners) {
 			volumes[name] = append(volumes[name], volume)
@@ -93,7 +93,7 @@ func (j *judge) isQuietProxy(a record.Application) bool {
 }
 
 // applicationsOf returns the applications that write a volume, or else the one that has written it.
-func applicationsOf(v record.Volume, owners map[string]string) (names []string) {
+func applicationsOf(v record.Volume, owners map[string]record.ApplicationName) (names []record.ApplicationName) {
 	if v.Forgotten {
 		return nil
 	}
@@ -103,7 +103,7 @@ func applicationsOf(v record.Volume, owners map[string]string) (names []string) 
 		}
 	}
 	if names == nil {
-		return []string{v.Application}
+		return []record.ApplicationName{v.Application}
 	}
 	return names
 }

@@ -78,7 +78,7 @@ func (gr grouper) partition(names []string, counts func(a, b *Member) bool) (par
 }
 
 func haveCommonData(a, b *Member) bool {
-	return a.ApplicationName() == b.ApplicationName() || slices.ContainsFunc(a.Profile.Volumes, func(v unit.Volume) bool {
+	return a.Application == b.Application || slices.ContainsFunc(a.Profile.Volumes, func(v unit.Volume) bool {
 		return !v.ReadOnly && slices.ContainsFunc(b.Profile.Volumes, func(o unit.Volume) bool { return !o.ReadOnly && o.Overlaps(v.Name) })
 	})
 }

@@ -125,9 +125,6 @@ func NewNamed(units []record.Unit, machines []record.Machine, volumes []record.V
 		}
 	}
 	for _, m := range l.Sorted {
-		if template := l.Members[unit.Name(m.Name).Template()]; template != nil { // the units may not be from a Cache
-			m.TemplateApplication = template.Application
-		}
 		l.findOwnData(m, recorded[m.Name])
 	}
 	for _, m := range l.Sorted {

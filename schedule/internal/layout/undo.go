@@ -22,7 +22,7 @@ func (l *Layout) planUndo(g record.VolumeGroup, update *record.Update) *record.U
 		if isOld || !g.Affects(u.Unit) || u.DesiredState == record.Inactive {
 			continue
 		}
-		next := record.UnitVersion{Unit: u.Name, Application: u.ApplicationName(), State: u.DesiredState}
+		next := record.UnitVersion{Unit: u.Name, Application: u.Application, State: u.DesiredState}
 		if i := slices.IndexFunc(update.Before, func(v record.UnitVersion) bool { return AreSiblings(v.Unit, u.Name) }); i >= 0 {
 			next.Hash = update.Before[i].Hash
 		}

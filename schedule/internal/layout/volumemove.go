@@ -10,9 +10,17 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// OwnApplication returns the stored application of a unit, or "".
+func (l *Layout) OwnApplication(name string) record.ApplicationName {
+	if m := l.Members[name]; m != nil {
+		return m.OwnApplication
+	}
+	return ""
+}
+
 // ApplicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
-func (l *Layout) ApplicationOf(v record.Volume, user *Member) string {
-	application := user.ApplicationName()
+func (l *Layout) ApplicationOf(v record.Volume, user *Member) record.ApplicationName {
+	application := user.Application
 	if application == "" || application == v.Application ||
 		v.Application != "" && slices.ContainsFunc(l.Sorted, func(m *Member) bool { return m.Application == v.Application }) {
 		return v.Application

@@ -32,13 +32,10 @@ func TestEachReadGivesAnInstanceTheApplicationOfItsTemplate(t *testing.T) {
 		ok(t, err)
 		single, err := r.Unit(ctx, instance)
 		ok(t, err)
-		for read, u := range map[string]record.Unit{"cache": cached, "list": list[1], "overview": overview.Units[0].Unit} {
-			if got := u.ApplicationName(); got != c.want {
-				t.Errorf("%+v: the %s has %q", c, read, got)
+		for read, u := range map[string]record.Unit{"cache": cached, "list": list[1], "overview": overview.Units[0].Unit, "single unit": single} {
+			if string(u.Application) != c.want || string(u.OwnApplication) != c.own {
+				t.Errorf("%+v: the %s has %q, and as its own %q", c, read, u.Application, u.OwnApplication)
 			}
-		}
-		if got := single.ApplicationName(); got != c.own {
-			t.Errorf("%+v: the single unit has %q", c, got)
 		}
 	}
 }

@@ -109,8 +109,8 @@ type unitVersion struct {
 	rollout                                           uint64 // ModifiedIndex; 0 if there is none
 	desired, scheduled, launched, pin, portsOnMachine string
 	start, moves, runs                                uint64
-	leaving, application, supplies                    string
-	templateApplication                               string
+	leaving, supplies                                 string
+	application, ownApplication                       record.ApplicationName
 	guest                                             *record.Guest
 	held, bindsState                                  bool
 }
@@ -678,11 +678,12 @@ func (c *Cache) noteUnit(name string) {
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
 				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.key.Index, guest: rec.guest,
 			}
-			if now.application = rec.application; rec.supplies != nil {
+			if rec.supplies != nil {
 				now.supplies = fmt.Sprint(rec.supplies)
 			}
 			now.bindsState = rec.object.State
-			now.templateApplication = c.templateApplication(name)
+			now.application = record.ApplicationOf(name, c.ownApplication)
+			now.ownApplication = c.ownApplication(name)
 			if c.scope.States {
 				now.launched = rec.launched
 			}
@@ -712,13 +713,13 @@ func (c *Cache) noteInstances(template string) {
 	}
 }
 
-// templateApplication returns the application of the template of a unit, or "". The caller must hold mu.
-func (c *Cache) templateApplication(name string) string {
-	template := c.records.units[unit.Name(name).Template()]
-	if template == nil || template.object == nil {
+// ownApplication returns the stored application of a unit, or "". The caller must hold mu.
+func (c *Cache) ownApplication(name string) record.ApplicationName {
+	rec := c.records.units[name]
+	if rec == nil || rec.object == nil {
 		return ""
 	}
-	return template.application
+	return record.ApplicationName(rec.application)
 }
 
 // noteMachine queues a machine for TakeChanges if readers can see a difference. With
@@ -798,25 +799,25 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 		rec.options, rec.profile = &o, new(rec.object.ProfileOf(name, f))
 	}
 	u := record.Unit{
-		Name:         name,
-		File:         f,
-		Hash:         hash,
-		Options:      *rec.options,
-		DesiredState: record.Inactive,
-		Machine:      rec.scheduled,
-		Created:      rec.created,
-		Pinned:       rec.pin,
-		Rollout:      rec.rollout,
-		Profile:      *rec.profile,
-		StartRequest: rec.start,
-		Held:         c.records.holds.has(name),
-		Leaving:      rec.leaving(),
-		Supplies:     rec.supplies,
-		Application:  rec.application,
-		Runs:         rec.runs.since(rec.created),
-		Stored:       stored.Unit{Derive: c.reg.derive, Provenance: rec.object.Provenance, Runs: rec.runs.key},
+		Name:           name,
+		File:           f,
+		Hash:           hash,
+		Options:        *rec.options,
+		DesiredState:   record.Inactive,
+		Machine:        rec.scheduled,
+		Created:        rec.created,
+		Pinned:         rec.pin,
+		Rollout:        rec.rollout,
+		Profile:        *rec.profile,
+		StartRequest:   rec.start,
+		Held:           c.records.holds.has(name),
+		Leaving:        rec.leaving(),
+		Supplies:       rec.supplies,
+		Application:    record.ApplicationOf(name, c.ownApplication),
+		OwnApplication: c.ownApplication(name),
+		Runs:           rec.runs.since(rec.created),
+		Stored:         stored.Unit{Derive: c.reg.derive, Provenance: rec.object.Provenance, Runs: rec.runs.key},
 	}
-	u.TemplateApplication = c.templateApplication(name)
 	c.records.moves.addTo(&u)
 	if rec.desired != "" {
 		var err error

@@ -44,7 +44,7 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *layout.Layout, m reco
 	}
 	for _, name := range missing {
 		v, _ := record.VersionOf(m.Group.Undo.Units, name)
-		if template := l.Members[unit.Name(name).Template()]; template != nil && template.Application == v.Application {
+		if record.ApplicationOf(name, l.OwnApplication) == v.Application {
 			v.Application = "" // the instance inherits it
 		}
 		err = errors.Join(err, r.recreate(ctx, v))
@@ -64,7 +64,7 @@ func (r *Registry) recreate(ctx context.Context, v record.UnitVersion) error {
 	if err := r.CreateUnit(ctx, v.Unit, f, v.State); err != nil || v.Application == "" {
 		return err
 	}
-	return r.SetApplication(ctx, v.Unit, v.Application)
+	return r.SetApplication(ctx, v.Unit, string(v.Application))
 }
 
 // hasSeen reports whether the data of an undo has had a run. A point of release 0.4.0 has only its time for that.

@@ -256,6 +256,14 @@ func (r *Registry) Unit(ctx context.Context, name string) (record.Unit, error) {
 	if err == nil {
 		u, err = c.unit(name)
 	}
+	if err == nil {
+		u.Application = record.ApplicationOf(name, func(other string) record.ApplicationName {
+			if other != name { // the template
+				err = c.load(ctx, r.keys.unit(other))
+			}
+			return c.ownApplication(other)
+		})
+	}
 	if err != nil {
 		return record.Unit{}, fmt.Errorf("unit %s: %w", name, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -118,7 +119,7 @@ func (c *Cache) desiredLists() map[string]unitList {
 // addTemplates adds the templates that give a listed unit its application. The caller must hold mu.
 func (c *Cache) addTemplates(list unitList) {
 	for name := range list {
-		if c.records.units[name].application == "" && c.templateApplication(name) != "" {
+		if record.ApplicationOf(name, c.ownApplication) != c.ownApplication(name) {
 			template := unit.Name(name).Template()
 			list[template] = c.records.units[template].version
 		}

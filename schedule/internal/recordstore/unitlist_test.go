@@ -108,9 +108,9 @@ func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
 				if len(changed) != 1 || len(units) != 1 {
 					t.Fatalf("%d machines: got the changes %v and %d units, want only the instance", machines, changed, len(units))
 				}
-				group := record.VolumeGroup{Version: []record.UnitVersion{{Unit: "db.service", Application: want}}}
-				if got := group.Affects(units[0]); !got || units[0].Application != "" {
-					t.Errorf("%d machines: affects the data of %s: got %v, and the own application %q; want true, and none", machines, want, got, units[0].Application)
+				group := record.VolumeGroup{Version: []record.UnitVersion{{Unit: "db.service", Application: record.ApplicationName(want)}}}
+				if got := group.Affects(units[0]); !got || units[0].OwnApplication != "" {
+					t.Errorf("%d machines: affects the data of %s: got %v, and the own application %q; want true, and none", machines, want, got, units[0].OwnApplication)
 				}
 			}
 		})

@@ -60,7 +60,6 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 			continue
 		}
 		s := record.UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
-		s.Application = m.ApplicationName()
 		s.States = slices.DeleteFunc(states[m.Name], func(s record.UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == record.CauseOutdated: // the problem of the machine stands for its units

@@ -1,7 +1,6 @@
 package transition
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -68,21 +67,6 @@ func entryOf(u record.Unit, file unit.Hash) record.UnitVersion {
 	return record.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
 }
 
-// WithApplications returns a copy of all units, in which each instance without an application has that of its template.
-func WithApplications(units []record.Unit) []record.Unit {
-	ofTemplate := map[string]string{}
-	for _, u := range units {
-		if unit.Name(u.Name).IsTemplate() {
-			ofTemplate[u.Name] = u.Application
-		}
-	}
-	units = slices.Clone(units)
-	for i, u := range units {
-		units[i].Application = cmp.Or(u.Application, ofTemplate[unit.Name(u.Name).Template()])
-	}
-	return units
-}
-
 // previousFile returns the file that a unit has last worked with.
 func previousFile(u record.Unit) unit.Hash {
 	if u.RollingOut() {
@@ -102,7 +86,6 @@ func NextFile(u record.Unit) unit.Hash {
 // UnitsSeen lets the version follow all changes of the units that are no update. A group without a version gets its
 // first one.
 func UnitsSeen(g *record.VolumeGroup, units []record.Unit, now time.Time) {
-	units = WithApplications(units)
 	isFirst := len(g.Version) == 0
 	for range 2 { // the first round may bring in an application
 		for _, u := range units {
@@ -154,7 +137,6 @@ func isRelated(g record.VolumeGroup, u record.Unit) bool {
 // UpdateBegan puts the requested files of all units into the version. It records the snapshot of point as the data
 // from before them, unless there is none.
 func UpdateBegan(g *record.VolumeGroup, units []record.Unit, point record.KeptData) {
-	units = WithApplications(units)
 	UnitsSeen(g, units, point.Time)
 	update := &record.Update{Before: g.Version, Expires: point.Time.Add(PointLife), Runs: []string{}}
 	for _, u := range units {

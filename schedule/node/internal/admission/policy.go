@@ -2,7 +2,6 @@
 package admission
 
 import (
-	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -46,15 +45,11 @@ func newPolicy(self string, units []record.Unit, states func(unit string) []reco
 			fixed[s.Unit] = append(fixed[s.Unit], s)
 		}
 	}
-	applications := map[string]string{}
-	for _, u := range units {
-		applications[u.Name] = u.Application
-	}
 	p := policy{Clients: map[string][]string{}}
 	servers := map[netip.Addr]server{}
 	inUse := map[netip.Addr]bool{}
 	for _, u := range units {
-		own := circlesOf(u, cmp.Or(u.Application, applications[unit.Name(u.Name).Template()]))
+		own := circlesOf(u)
 		all := states(u.Name)
 		isOn := func(machine string) bool {
 			return u.Global() || u.Machine == machine || slices.ContainsFunc(all, func(s record.UnitState) bool { return s.Machine == machine })
@@ -109,8 +104,8 @@ func isOnFlannel(u record.Unit) bool {
 func applicationCircle(name string) string { return "application " + name }
 
 // circlesOf returns the application and the networks of a unit.
-func circlesOf(u record.Unit, application string) []string {
-	all := []string{applicationCircle(application)}
+func circlesOf(u record.Unit) []string {
+	all := []string{applicationCircle(string(u.Application))}
 	for _, n := range u.Profile.Networks {
 		all = append(all, "network "+n.Name)
 	}

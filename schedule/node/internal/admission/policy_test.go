@@ -29,7 +29,7 @@ func container(t *testing.T, name, application, machine, lines string) record.Un
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := record.Unit{Name: name, Application: application, Machine: machine}.WithFile(f)
+	u, err := record.Unit{Name: name, Application: record.ApplicationName(application), Machine: machine}.WithFile(f)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestAServerAdmitsItsApplicationItsNetworksAndThoseThatItNames(t *testing.T)
 		units := []record.Unit{
 			container(t, "db.container", c.serverOf, "m2", c.serverLines),
 			container(t, "web@.container", c.clientOf, "", c.clientLines),
-			container(t, "web@1.container", "", "m1", c.clientLines),
+			container(t, "web@1.container", c.clientOf, "m1", c.clientLines),
 		}
 		p := newPolicy("m1", units, statesOf("db.container", unit.State{Private: privateAddr, Address: overlayAddr}), policy{})
 		a := p.admission(clientAddresses{"web@1.service": {clientAddr}})
