@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -43,7 +44,7 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		a, err := agent.New(agent.Config{
 			Registry:    (*registry.Registry)(s.reg),
 			Runner:      s.runner,
-			Machine:     record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{record.ServicesFact: "yes"}},
+			Machine:     record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{label.ServicesFact: "yes"}},
 			Dial:        network.Dial,
 			Heal:        true,
 			TTL:         ttl,

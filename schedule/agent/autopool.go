@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -43,7 +45,7 @@ func (p *pooling) autoWish(want record.VolumeGroup, u desiredUnit, machine recor
 			leaving = append(leaving, v)
 		case g.ID != "" && g.ID != want.ID && !g.Auto: // its record has outdated rules
 			merging = append(merging, v)
-		case g.ID == "" && isAgreed && u.WhyNotPooled(v) == "":
+		case g.ID == "" && isAgreed && layout.WhyNotPooled(u.Unit, v) == "":
 			offered = append(offered, v)
 		}
 	}
@@ -53,7 +55,7 @@ func (p *pooling) autoWish(want record.VolumeGroup, u desiredUnit, machine recor
 		want.Copies = 0
 	}
 	_, takesOffers := p.pool.(offerTaker)
-	hasPool := takesOffers && machine.Facts[record.PoolFact] != ""
+	hasPool := takesOffers && machine.Facts[label.PoolFact] != ""
 	if hasPool && want.Volumes == nil && offered != nil {
 		p.offers[u.Name] = offered
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -263,7 +264,7 @@ func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPo
 	m := *h.machine.Load()
 	switch {
 	case !r.Private:
-	case m.Facts[record.OverlayFact] == "" && !h.alone:
+	case m.Facts[label.OverlayFact] == "" && !h.alone:
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the machine has no tunnel of the overlay network", r.Target)
 	case !private.IsValid():
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the container has no private address: it needs a bridge network that is not internal, and dns.enabled", r.Target)

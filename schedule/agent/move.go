@@ -71,7 +71,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 		if r.hasLeftCopies(m) {
 			_, _ = r.chores.result(ctx, fmt.Sprint("left ", m.Batch, m.Phase), func(ctx context.Context) error { return r.data.markLeft(ctx, m) })
 		}
-		if m.Actor() != r.machine.ID || m.Done {
+		if procedure.Actor(m) != r.machine.ID || m.Done {
 			continue
 		}
 		isHere := func(name string) bool {
@@ -81,7 +81,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 		if procedure.StepOf(m).Task.Stops() && slices.ContainsFunc(m.Units, isHere) {
 			continue
 		}
-		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase, m.To), func(ctx context.Context) error { return r.finishTask(ctx, m) })
+		_, _ = r.chores.result(ctx, fmt.Sprint(procedure.MoveKey(m), m.Batch, m.Phase, m.To), func(ctx context.Context) error { return r.finishTask(ctx, m) })
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -108,7 +109,7 @@ func (u desiredUnit) original() record.Unit {
 // desiredUnits returns the units that should be loaded on the machine, by name.
 func desiredUnits(machine record.Machine, units []record.Unit) map[string]desiredUnit {
 	desired := map[string]desiredUnit{}
-	for _, u := range record.Assigned(machine, units) {
+	for _, u := range layout.Assigned(machine, units) {
 		desired[u.Name] = desire(u, machine.ID)
 	}
 	return desired

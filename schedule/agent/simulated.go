@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -13,7 +13,7 @@ func isSimulated(r unit.Runner) bool {
 
 // addSimulatedFacts lets the cluster accept Expose=, Host= and Copies= for the machine.
 func addSimulatedFacts(facts map[string]string) {
-	for _, fact := range []string{record.ServicesFact, record.PoolFact, record.ResticFact} {
+	for _, fact := range []string{label.ServicesFact, label.PoolFact, label.ResticFact} {
 		facts[fact] = "yes"
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -144,7 +145,7 @@ func (r *reconciler) movingVolume(ctx context.Context, u desiredUnit) (string, e
 	moves, err := r.registry.Moves(ctx)
 	for _, m := range moves {
 		for _, v := range u.Profile.Volumes {
-			if !v.ReadOnly && m.Locks(v.Name, r.machine.ID) {
+			if !v.ReadOnly && procedure.Locks(m, v.Name, r.machine.ID) {
 				return v.Name, nil
 			}
 		}

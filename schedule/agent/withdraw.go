@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -87,7 +88,7 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 			mayAnswer := rec.health == record.Healthy || rec.isSlow
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
-		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
+		isOnTrial := c.Move != nil && procedure.IsTrial(*c.Move, cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
 		switch {
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue

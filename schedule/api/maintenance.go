@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -42,7 +44,7 @@ func (s Status) judgeDrain(id string, keeps []string, names record.Names, now ti
 	var failures []string
 	for _, move := range s.Moves {
 		switch {
-		case !move.Maintains(id):
+		case !procedure.Maintains(move, id):
 		case !move.Finished():
 			return result(DrainRunning, "waiting for the "+move.Describe(names.Of))
 		case move.Phase == record.MoveFailed:
@@ -144,7 +146,7 @@ func (c *Client) awaitDrain(ctx context.Context, id string, before Status, delay
 func (s Status) unrecorded(id string, before Status) (names []string) {
 	for name, u := range before.Units {
 		hasMove := func(m record.Move) bool {
-			return m.Maintains(id) && m.Phase != record.MoveCancelled && slices.Contains(m.Units, name)
+			return procedure.Maintains(m, id) && m.Phase != record.MoveCancelled && slices.Contains(m.Units, name)
 		}
 		mayWork := u.Verdict.OK || u.Verdict.Kind == record.Starting || u.Verdict.Cause == record.CauseOutdated
 		worked := u.Verdict.Machine == id && !u.Global && mayWork
@@ -188,7 +190,7 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 		}
 		for name, u := range s.Units { // the reboot would also interrupt the jobs that stay
 			isRunning := slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == id && v.Cause == record.CauseJob })
-			if isRunning && time.Since(begin) < record.JobPatience {
+			if isRunning && time.Since(begin) < planned.JobPatience {
 				return "waiting for the job " + name
 			}
 		}
@@ -232,14 +234,14 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 }
 
 func (c *Client) bringBack(ctx context.Context, id string) error {
-	err := c.WaitForMoves(ctx, func(m record.Move) bool { return m.Maintains(id) && !m.Finished() }, nil)
+	err := c.WaitForMoves(ctx, func(m record.Move) bool { return procedure.Maintains(m, id) && !m.Finished() }, nil)
 	if err == nil {
 		err = ignoreUnknownRoute(c.do(ctx, http.MethodPost, "moves", nil, moveRequest{Return: id}, nil))
 	}
 	if err != nil {
 		return err
 	}
-	return c.WaitForMoves(ctx, func(m record.Move) bool { return m.Maintains(id) && m.Cause == record.MoveReturn }, nil)
+	return c.WaitForMoves(ctx, func(m record.Move) bool { return procedure.Maintains(m, id) && m.Cause == record.MoveReturn }, nil)
 }
 
 func (c *Client) machine(ctx context.Context, id string) (Machine, error) {

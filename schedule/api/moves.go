@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -124,7 +125,7 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(record.Move) bo
 			switch {
 			case !m.Finished():
 				waiting = "waiting for the " + text
-			case m.Phase == record.MoveFailed, m.Phase == record.MoveCancelled && !m.Maintains(m.From) && !m.Maintains(m.To):
+			case m.Phase == record.MoveFailed, m.Phase == record.MoveCancelled && !procedure.Maintains(m, m.From) && !procedure.Maintains(m, m.To):
 				failed = errors.Join(failed, moveError(text))
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -26,7 +27,7 @@ func (c *Client) Names(ctx context.Context) (record.Names, error) {
 		return list.Names, err
 	}
 	machines, err := c.Machines(ctx)
-	return record.NamesOf(convert(machines, Machine.Stored)), err
+	return layout.NamesOf(convert(machines, Machine.Stored)), err
 }
 
 // MachineName returns the name of one machine, for a message. If the request fails, it returns the short ID.

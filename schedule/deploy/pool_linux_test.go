@@ -22,9 +22,9 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -91,7 +91,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 			if m := w.machines[id]; fences[m] == nil { // a boot
 				fences[m], p.disks[id].shows = newGuards(m), map[string]string{}
 			}
-			cfg.Machine.Endpoint, cfg.Machine.Facts[record.PoolFact], cfg.Machine.Facts[record.ResticFact] = "https://"+id, "yes", "yes"
+			cfg.Machine.Endpoint, cfg.Machine.Facts[label.PoolFact], cfg.Machine.Facts[label.ResticFact] = "https://"+id, "yes", "yes"
 			k := copies.New(copies.Config{
 				Registry: (*recordstore.Registry)(cfg.Registry), Machine: cfg.Machine, Runner: cfg.Runner, Disk: p.disks[id], Transport: p.disks[id], Logger: cfg.Logger,
 				Answers: func(_ context.Context, endpoint string) bool { return p.reaches(id, endpoint[len("https://"):]) },

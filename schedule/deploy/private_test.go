@@ -9,15 +9,15 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/record"
 )
 
 // addFact restarts the agents with one more fact.
 func (w *world) addFact(key, value string) {
 	w.configure = func(cfg *agent.Config) {
 		cfg.Machine.PublicIP = netip.MustParseAddr("10.0.0." + cfg.Machine.ID[1:])
-		maps.Copy(cfg.Machine.Facts, map[string]string{record.ServicesFact: "yes", key: value})
+		maps.Copy(cfg.Machine.Facts, map[string]string{label.ServicesFact: "yes", key: value})
 	}
 	for _, id := range []string{"m1", "m2", "m3"} {
 		w.powerOn(id)

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -79,7 +80,7 @@ func (w *world) enableServices(busy *time.Time) {
 		if all[m] == nil {
 			all[m] = newGuards(m)
 		}
-		cfg.Machine.PublicIP, cfg.Machine.Facts[record.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
+		cfg.Machine.PublicIP, cfg.Machine.Facts[label.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
 		cfg.Fencer, cfg.StateFile = all[m], filepath.Join(dir, m.id)
 		cfg.Dial = func(context.Context, string, string) (net.Conn, error) { conn, _ := net.Pipe(); return conn, nil }
 		cfg.Connections = func(context.Context, uint16) (int, error) {

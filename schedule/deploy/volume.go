@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -71,7 +72,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		slices.Sort(names)
 		return names
 	}
-	after, noPool, noRestic := maps.Clone(c.units), lacking(record.PoolFact), lacking(record.ResticFact)
+	after, noPool, noRestic := maps.Clone(c.units), lacking(label.PoolFact), lacking(label.ResticFact)
 	for _, u := range changed {
 		after[u.Name] = u
 	}
@@ -115,7 +116,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 func poolLacks(machines []record.Machine) string {
 	var all []string
 	for _, m := range machines {
-		if lack := m.PoolLack(); lack != "" {
+		if lack := layout.PoolLack(m); lack != "" {
 			all = append(all, lack)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -148,7 +149,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		stored := m.Stored()
 		registered = append(registered, stored)
 		for _, u := range units {
-			if m.Facts[record.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
+			if m.Facts[label.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
 					"and so control all machines: upgrade all machines, and apply again"))
 			}

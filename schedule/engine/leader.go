@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -214,7 +215,7 @@ func (l *leader) cluster() schedule.Cluster {
 }
 
 func (l *leader) schedulable(u record.Unit, rules schedule.Unit) schedule.Unit {
-	if _, missing := l.missing.until[u.Destination()]; missing {
+	if _, missing := l.missing.until[procedure.Destination(u)]; missing {
 		return pinned(u.Schedulable())
 	}
 	return rules
@@ -317,7 +318,7 @@ func (l *leader) setUnit(u record.Unit, rules schedule.Unit) {
 	rules = l.schedulable(u, rules)
 	l.logInvalid(l.sched.SetUnit(rules))
 	if u.Machine != "" {
-		l.logInvalid(l.sched.Bind(u.Name, u.Destination()))
+		l.logInvalid(l.sched.Bind(u.Name, procedure.Destination(u)))
 		if len(u.Ports) > 0 {
 			// Bind clears the dynamic ports of a unit that was on another
 			// machine. Set them again.

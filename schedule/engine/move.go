@@ -44,14 +44,14 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 	unfinished = r.removeGuests(ctx)
 	for i, m := range r.moves {
 		if m.Finished() {
-			delete(r.watches, m.Key())
+			delete(r.watches, procedure.MoveKey(m))
 			continue
 		}
 		unfinished = true
-		w := r.watches[m.Key()]
+		w := r.watches[procedure.MoveKey(m)]
 		if w == nil || w.batch != m.Batch || w.phase != m.Phase {
 			w = &phaseWatch{batch: m.Batch, phase: m.Phase, begin: r.now}
-			r.watches[m.Key()] = w
+			r.watches[procedure.MoveKey(m)] = w
 		}
 		if w.progress != m.Progress { // a copy may take any time while it makes progress
 			w.progress, w.begin = m.Progress, r.now
@@ -75,7 +75,7 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 			}
 		}
 		if err != nil && ctx.Err() == nil {
-			r.log.Warn("move cannot continue, retrying", "move", m.Key(), "err", err)
+			r.log.Warn("move cannot continue, retrying", "move", procedure.MoveKey(m), "err", err)
 			r.continueAt(time.Now().Add(r.interval))
 		}
 	}
@@ -175,8 +175,8 @@ func (r *rollouts) awaitPreparation(m record.Move, w *phaseWatch) record.Move {
 		return fail(m, "")
 	case procedure.KindOf(m) == procedure.Extract:
 		return succeed(m)
-	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(record.JobPatience)):
-		return waitFor(m, fmt.Sprintf("a running job, for at most %v", record.JobPatience))
+	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(planned.JobPatience)):
+		return waitFor(m, fmt.Sprintf("a running job, for at most %v", planned.JobPatience))
 	}
 	m.Keeps = r.working(m)
 	m.StartFirst = m.StartFirst || r.startsFirst(m)
@@ -194,7 +194,7 @@ func waitFor(m record.Move, what string) record.Move {
 // awaitTask fails a move after taskLimit.
 func (r *rollouts) awaitTask(m record.Move, w *phaseWatch) record.Move {
 	if r.isPast(w.begin.Add(taskLimit)) {
-		return fail(m, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit))
+		return fail(m, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(procedure.Actor(m)), m.Phase, taskLimit))
 	}
 	return m
 }
@@ -337,7 +337,7 @@ func (r *rollouts) working(m record.Move) (keeps []string) {
 // hasStopped also waits for the end of the published states, so that confirm sees only new ones.
 func (r *rollouts) hasStopped(m record.Move) bool {
 	return m.Done && !slices.ContainsFunc(r.unitsOf(m), func(u record.Unit) bool {
-		_, has := r.states(u)[m.Actor()]
+		_, has := r.states(u)[procedure.Actor(m)]
 		return has
 	})
 }

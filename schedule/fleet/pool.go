@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -65,12 +66,12 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		}
 		var missing pool.MissingError
 		if errors.As(f.pool.Check(), &missing) {
-			facts[record.PoolLacksFact] = string(missing)
+			facts[label.PoolLacksFact] = string(missing)
 		} else {
-			facts[record.PoolFact] = "yes"
+			facts[label.PoolFact] = "yes"
 		}
 		if restic.Check() == nil {
-			facts[record.ResticFact] = "yes"
+			facts[label.ResticFact] = "yes"
 		}
 		return facts
 	}

@@ -26,9 +26,9 @@ import (
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
-	"github.com/strakeproject/strake/schedule/record"
 )
 
 const (
@@ -147,7 +147,7 @@ func (n *Node) writeDockerOptions() {
 // addFacts returns a copy of facts with the addresses of this machine. It leaves out what it cannot read.
 func (n *Node) addFacts(facts map[string]string) map[string]string {
 	facts = maps.Clone(facts)
-	facts[record.ServicesFact] = "yes"
+	facts[label.ServicesFact] = "yes"
 	subnets, _ := floating.Subnets()
 	text, _ := os.ReadFile(subnetFile)
 	env, _ := overlay.ParseSubnetEnv(text)
@@ -156,7 +156,7 @@ func (n *Node) addFacts(facts map[string]string) map[string]string {
 	for _, a := range addrs {
 		switch link, _ := netip.ParsePrefix(a.String()); {
 		case n.cfg.Network != nil && link.IsValid() && link.Addr() == env.Subnet.Masked().Addr():
-			facts[record.OverlayFact] = link.Addr().String()
+			facts[label.OverlayFact] = link.Addr().String()
 		case slices.Contains(subnets, link.Masked()) && !link.IsSingleIP():
 			links = append(links, link.String())
 		}

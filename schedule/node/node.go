@@ -26,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
@@ -169,7 +170,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
 	if n.cfg.Gateway != nil && slices.Contains(n.cfg.Gateway.Users, 0) {
-		m.Facts[record.OpenStoreFact] = "yes"
+		m.Facts[label.OpenStoreFact] = "yes"
 	}
 	if n.cfg.Alert.isSet() {
 		m.Capabilities = map[string]bool{alert.Capability: true}

@@ -7,6 +7,7 @@
 //	[Volume], [VolumeGroup]           which machine has data, and its copies
 //	[RecoveryPoint], [Recovery]       the ways back to earlier data
 //	[Service]                         a site or a port, with the units that serve it
+//	[Application], [ApplicationName]  the units and the data of one folder, and how they fare
 //	[Overview], [Event]               the whole cluster now, and its history
 //
 // [Judge] gives the verdict on a unit.

@@ -15,6 +15,6 @@ func (e *InvalidError) Error() string { return e.Err.Error() }
 // Unwrap returns Err.
 func (e *InvalidError) Unwrap() error { return e.Err }
 
-func Invalidf(format string, args ...any) error {
+func invalidf(format string, args ...any) error {
 	return &InvalidError{Err: fmt.Errorf(format, args...)}
 }

@@ -23,5 +23,5 @@ func ParseGoal(name string) (schedule.Goal, error) {
 			return g, nil
 		}
 	}
-	return schedule.Level, Invalidf("invalid goal %q: expect %s or %s", name, goalLevel, goalEmpty)
+	return schedule.Level, invalidf("invalid goal %q: expect %s or %s", name, goalLevel, goalEmpty)
 }

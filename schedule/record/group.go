@@ -140,9 +140,10 @@ func (all VolumeGroups) Kept(name string) (_ KeptData, group string, _ error) {
 			return g.Kept[i], g.ID, nil
 		}
 	}
-	return KeptData{}, "", Invalidf("no kept data has the name %s, see: fleetctl volume list", name)
+	return KeptData{}, "", invalidf("no kept data has the name %s, see: fleetctl volume list", name)
 }
 
+// VolumeNames returns the names of Volumes.
 func (g VolumeGroup) VolumeNames() (names []string) {
 	for _, v := range g.Volumes {
 		names = append(names, v.Name)

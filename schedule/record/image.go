@@ -1,9 +1,9 @@
 package record
 
 import (
-	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -18,14 +18,6 @@ type LoadedImage struct {
 
 // Matches reports whether the name of an image in a unit means this image. Docker and Podman complete a short
 // name differently, so app, localhost/app:latest and docker.io/library/app are one name.
-func (l LoadedImage) Matches(name string) bool { return PlainImageName(name) == PlainImageName(l.Name) }
-
-func PlainImageName(name string) string {
-	name = strings.TrimPrefix(name, "localhost/")
-	name = strings.TrimPrefix(name, "docker.io/")
-	name = strings.TrimPrefix(name, "library/")
-	if !strings.Contains(name[strings.LastIndex(name, "/")+1:], ":") {
-		name += ":latest"
-	}
-	return name
+func (l LoadedImage) Matches(name string) bool {
+	return stored.PlainImageName(name) == stored.PlainImageName(l.Name)
 }

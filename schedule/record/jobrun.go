@@ -36,9 +36,6 @@ const (
 // IsOpen reports whether the result is still to come.
 func (r JobRun) IsOpen() bool { return r.Result == JobClaimed || r.Result == JobRunning }
 
-// JobPatience is the time for which a drain or a rebalance waits for a running job.
-const JobPatience = 5 * time.Minute
-
 // LastRun returns the last run of the unit, or the zero JobRun. Global units have none.
 func (u Unit) LastRun() JobRun {
 	if len(u.Runs) == 0 {
@@ -55,17 +52,7 @@ func (u Unit) RunOf(file unit.Hash) JobRun {
 	return JobRun{}
 }
 
-// EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
-func (u Unit) EndedRuns() (ids []string) {
-	for _, run := range u.Runs {
-		if !run.IsOpen() && !run.Started.IsZero() {
-			ids = append(ids, run.ID())
-		}
-	}
-	return ids
-}
-
-// ID uses the start only to tell the runs of one file apart.
+// ID identifies the run. It uses the start only to tell the runs of one file apart.
 func (r JobRun) ID() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
 
 // MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested

@@ -7,22 +7,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/label"
 )
-
-// PoolFact is the fact of a machine that can keep a pool, and ResticFact of one that can make backups.
-const PoolFact, ResticFact = "btrfs", "restic"
-
-// PoolLacksFact names the thing that a machine without PoolFact lacks, such as "loop devices".
-const PoolLacksFact = "pool-lacks"
-
-// PoolLack returns a sentence that says why the machine can keep no pool, or "" if it can.
-func (m Machine) PoolLack() string {
-	if m.Facts[PoolFact] != "" {
-		return ""
-	}
-	const unknown = "btrfs-progs, btrfs in the kernel, or loop devices" // an older release does not tell
-	return m.Name() + " lacks " + cmp.Or(m.Facts[PoolLacksFact], unknown)
-}
 
 // Machine describes a machine of the cluster. The machine publishes the description itself,
 // with Join.
@@ -74,7 +60,7 @@ func (m Machine) Schedulable() schedule.Machine {
 		maps.Copy(labels, m.Metadata)
 	}
 	if m.Supplies {
-		labels[IDLabel] = m.ID
+		labels[label.ID] = m.ID
 	}
 	return schedule.Machine{
 		ID:        m.ID,
@@ -89,9 +75,9 @@ func (m Machine) Schedulable() schedule.Machine {
 
 // The names of machine states.
 const (
-	StateOpen     = "open"
+	stateOpen     = "open"
 	stateCordoned = "cordoned"
-	StateDraining = "draining"
+	stateDraining = "draining"
 )
 
 // FormatMachineState returns the name of a state: open, cordoned or draining.
@@ -100,9 +86,9 @@ func FormatMachineState(s schedule.MachineState) string {
 	case schedule.Cordoned:
 		return stateCordoned
 	case schedule.Draining:
-		return StateDraining
+		return stateDraining
 	}
-	return StateOpen
+	return stateOpen
 }
 
 // ParseMachineState returns the state with that name, or an [*InvalidError].
@@ -112,24 +98,11 @@ func ParseMachineState(name string) (schedule.MachineState, error) {
 			return s, nil
 		}
 	}
-	return schedule.Open, Invalidf("invalid machine state %q: expect %s, %s or %s", name, StateOpen, stateCordoned, StateDraining)
+	return schedule.Open, invalidf("invalid machine state %q: expect %s, %s or %s", name, stateOpen, stateCordoned, stateDraining)
 }
-
-// Keys of Machine.Facts.
-const (
-	// ServicesFact is set if the machine carries out Expose= and Host=.
-	ServicesFact = "services"
-	// OverlayFact has the address of the machine in the overlay network.
-	OverlayFact = "overlay"
-	// OpenStoreFact is set if root can use the store without a certificate.
-	OpenStoreFact = "open-store"
-)
 
 // ServiceAddr returns the address at which other machines reach the served units of this one.
 func (m Machine) ServiceAddr() netip.Addr {
-	overlay, _ := netip.ParseAddr(m.Facts[OverlayFact])
+	overlay, _ := netip.ParseAddr(m.Facts[label.OverlayFact])
 	return cmp.Or(overlay, m.PublicIP)
 }
-
-// IDLabel is the label by which the rules of a Layout name a machine that has Supplies.
-const IDLabel = "machine-id"

@@ -1,7 +1,6 @@
 package record
 
 import (
-	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,7 +28,7 @@ func (m Move) IsRecovery() bool { return m.Cause == MoveFailover || m.Cause == M
 // A move with StartFirst is overlapping between preparing and stopping: the units are on trial on To as
 // guests, while From still runs them. If the trial fails, the move returns, and From has never stopped.
 //
-// In some phases an agent has a task, see Actor. A finished move stays in the registry for a while.
+// In some phases an agent has a task. A finished move stays in the registry for a while.
 type Move struct {
 	// Units move together. The first one names the move. A move with Volumes may have none.
 	Units []string  `json:"units"`
@@ -56,7 +55,7 @@ type Move struct {
 	Skipped []string `json:"skipped,omitempty"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
-	// Done is set by the Actor when its task has ended. A failed task also sets Message.
+	// Done is set by the agent when its task has ended. A failed task also sets Message.
 	Done bool `json:"done,omitempty"`
 	// Tried are the machines on which the units have lately failed. Rounds counts how often no other
 	// machine was left. Both pass to the next move with the same name and cause.
@@ -119,17 +118,6 @@ func (m Move) Finished() bool {
 	return m.Phase == MoveComplete || m.Phase == MoveFailed || m.Phase == MoveCancelled
 }
 
-// Actor returns the ID of the machine whose agent has a task in this phase, or "".
-func (m Move) Actor() string {
-	switch m.Phase {
-	case MoveStopping:
-		return m.From
-	case MovePreparing, MoveCopying, MoveReturning:
-		return m.To
-	}
-	return ""
-}
-
 // Site returns the ID of the machine that has the units in this phase, or "" if they are stopped.
 func (m Move) Site() string {
 	switch m.Phase {
@@ -153,28 +141,6 @@ func (m Move) Allows(machine string) bool {
 	return m.Site() == machine
 }
 
-// IsTrial reports whether the units are new on a machine, and must prove that they work there.
-func (m Move) IsTrial(machine string) bool {
-	return machine == m.To && (m.Phase == MoveOverlapping || m.Phase == MoveStarting)
-}
-
-// Key identifies the move among the present ones.
-func (m Move) Key() string {
-	if m.Cause == MoveVolume {
-		return fmt.Sprintf("%.16x,volume", sha256.Sum256([]byte(m.Volumes[0].Name)))
-	}
-	if m.IsRecovery() && m.Group.ID == "" {
-		return fmt.Sprintf("%.16x,%s", sha256.Sum256([]byte(m.Volumes[0].Name)), m.Cause)
-	}
-	if m.IsRecovery() {
-		return fmt.Sprint(m.Group.ID, ",", m.Cause)
-	}
-	if m.Cause == MoveRestart { // a global unit has one for each machine
-		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.Wave)
-	}
-	return fmt.Sprint(m.Units[0], ",", m.Cause)
-}
-
 // Subject returns "unit NAME" or "volume NAME", and "" for an invalid move.
 func (m Move) Subject() string {
 	switch isData := m.Cause == MoveVolume || m.IsRecovery(); {
@@ -184,17 +150,6 @@ func (m Move) Subject() string {
 		return "unit " + m.Units[0]
 	}
 	return ""
-}
-
-// Destination returns the machine on which the scheduler counts a unit: the end of its move, or Machine.
-func (u Unit) Destination() string {
-	switch m := u.Move; {
-	case m == nil || u.Machine == "" || u.DesiredState == Inactive:
-		return u.Machine
-	case m.Phase == MoveReturning || m.Phase == MoveRestoring:
-		return m.From
-	}
-	return u.Move.To
 }
 
 // PausedOn reports whether a move keeps the unit off a machine.
@@ -216,15 +171,8 @@ func (u Unit) IsSentBack() bool {
 	return m.HoldsBack() && m.From == u.Machine
 }
 
+// HoldsBack reports whether the move has failed in the present drain, so that its units stay on their machine.
 func (m Move) HoldsBack() bool { return m.Cause == MoveDrain && m.Phase == MoveFailed && !m.Dismissed }
-
-// Maintains reports whether the move is part of the last drain of a machine, or of the return after it.
-func (m Move) Maintains(machine string) bool {
-	if m.Group.Back != "" {
-		m.From = m.To
-	}
-	return !m.Dismissed && (m.Cause == MoveDrain && m.From == machine || m.Cause == MoveReturn && m.To == machine)
-}
 
 // Describe returns a sentence such as "drain of web.service from m1 to m2: starting". The function
 // returns the name of a machine.
@@ -276,9 +224,5 @@ func (m Move) Takes(volume string) bool {
 	return slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return v.Overlaps(volume) && len(v.Name) <= len(volume) })
 }
 
-// Locks reports whether the move forbids a machine to load a unit that writes the volume.
-func (m Move) Locks(volume, machine string) bool {
-	return !m.Finished() && m.Phase != MoveRequested && m.Group.Dir == "" && m.Carries(volume) && (machine == m.From || machine == m.To) && machine != m.Site()
-}
-
+// HasUnit reports whether a unit is one of Units.
 func (m Move) HasUnit(unit string) bool { return slices.Contains(m.Units, unit) }

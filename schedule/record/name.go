@@ -1,29 +1,18 @@
 package record
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
-)
 
-// NameFact is the key of the name in Machine.Facts.
-const NameFact = "hostname"
+	"github.com/strakeproject/strake/schedule/internal/label"
+)
 
 // Name returns the name to print: the fact "hostname", or else the first eight characters of the ID.
 // A name with control characters is quoted.
-func (m Machine) Name() string { return NameOf(m.Facts[NameFact], m.ID) }
-
-func NameOf(host, id string) string {
-	name := cmp.Or(host, id[:min(len(id), 8)])
-	if quoted := strconv.Quote(name); quoted[1:len(quoted)-1] != name {
-		return quoted
-	}
-	return name
-}
+func (m Machine) Name() string { return label.MachineName(m.Facts[label.NameFact], m.ID) }
 
 // Names maps machine IDs to names. It has the registered machines and the machines that are down.
 type Names map[string]NamedMachine
@@ -36,15 +25,6 @@ type NamedMachine struct {
 	Down bool `json:"down,omitempty"`
 }
 
-// NamesOf returns the names of registered machines.
-func NamesOf(machines []Machine) Names {
-	names := make(Names, len(machines))
-	for _, m := range machines {
-		names[m.ID] = NamedMachine{Name: m.Facts[NameFact]}
-	}
-	return names
-}
-
 // Of is like [Machine.Name], for any machine ID. It adds " (former)" if the machine is down, and another one
 // has taken its name.
 func (n Names) Of(id string) string {
@@ -52,11 +32,11 @@ func (n Names) Of(id string) string {
 	if m.Down && m.Name != "" {
 		for _, other := range n {
 			if !other.Down && other.Name == m.Name {
-				return NameOf(m.Name, id) + " (former)"
+				return label.MachineName(m.Name, id) + " (former)"
 			}
 		}
 	}
-	return NameOf(m.Name, id)
+	return label.MachineName(m.Name, id)
 }
 
 // ErrMachineNotFound means that no machine has a name, ID or ID prefix.
@@ -80,7 +60,7 @@ func (n Names) Find(text string) (id string, err error) {
 		var found []string
 		for _, candidate := range ids {
 			if m := n[candidate]; prefix != "" && m.Down == down && (strings.HasPrefix(candidate, prefix) || !isPrefix && m.Name == text) {
-				id, found = candidate, append(found, fmt.Sprintf("%s (%s)", NameOf(m.Name, candidate), candidate))
+				id, found = candidate, append(found, fmt.Sprintf("%s (%s)", label.MachineName(m.Name, candidate), candidate))
 			}
 		}
 		if len(found) == 1 {

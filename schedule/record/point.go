@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
@@ -178,4 +179,4 @@ func (g VolumeGroup) backupTime() time.Time {
 }
 
 // IsInFuture reports whether the time of the point is after now, so that one of the two clocks is wrong.
-func (p RecoveryPoint) IsInFuture(now time.Time) bool { return IsInFuture(p.Time, now) }
+func (p RecoveryPoint) IsInFuture(now time.Time) bool { return agreed.IsInFuture(p.Time, now) }

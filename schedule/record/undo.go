@@ -21,10 +21,10 @@ type Update struct {
 	RetryOf string `json:"retryOf,omitempty"`
 	// Closed is true if a restore or an undo has replaced the data since.
 	Closed bool `json:"closed,omitempty"`
-	// Expires is when the point is old enough to go. It counts only if IsDated, which means that it is from an [AgreedTime].
+	// Expires is when the point is old enough to go. It counts only if IsDated, which means that most machines agree on the time.
 	Expires time.Time `json:"expires"`
 	IsDated bool      `json:"dated,omitempty"`
-	// Runs has the runs of jobs that the data has seen, see [Unit.EndedRuns]. It is nil for a point of release 0.4.0.
+	// Runs has the runs of jobs that the data has seen, each by its [JobRun.ID]. It is nil for a point of release 0.4.0.
 	Runs []string `json:"runs,omitzero"`
 }
 
@@ -62,7 +62,7 @@ func hasApplication(units []UnitVersion, name ApplicationName) bool {
 	return slices.ContainsFunc(units, func(v UnitVersion) bool { return v.Application == name })
 }
 
-func VersionOf(units []UnitVersion, name string) (UnitVersion, bool) {
+func versionOf(units []UnitVersion, name string) (UnitVersion, bool) {
 	if i := slices.IndexFunc(units, func(v UnitVersion) bool { return v.Unit == name }); i >= 0 {
 		return units[i], true
 	}
@@ -84,7 +84,7 @@ func (all VolumeGroups) UndoPoint(name, hash string, isUp func(machine string) b
 		if last == nil {
 			continue
 		}
-		if v, _ := VersionOf(last.After, name); v.Hash != hash {
+		if v, _ := versionOf(last.After, name); v.Hash != hash {
 			continue
 		}
 		if p, ok := g.undoPoint(func(u *Update) bool { return u == last }); ok && isUp(p.Machine) {
@@ -116,7 +116,7 @@ func (g VolumeGroup) lastUpdateOf(name string) *Update {
 		if k.Update == nil {
 			continue
 		}
-		if _, ok := VersionOf(k.Update.After, name); ok {
+		if _, ok := versionOf(k.Update.After, name); ok {
 			return k.Update
 		}
 	}

@@ -2,13 +2,13 @@ package record
 
 import (
 	"cmp"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -30,27 +30,6 @@ func (g *Guest) IsOn(machine string) bool { return g != nil && g.Machine == mach
 // RunsOn reports whether the unit is scheduled to a machine, or has its Guest there.
 func (u Unit) RunsOn(machine string) bool { return u.Machine == machine || u.Guest.IsOn(machine) }
 
-// Assigned selects the units that a machine must load: the units that are scheduled to it, and then
-// the global units that it admits. If two global units conflict, it selects the first one.
-func Assigned(machine Machine, units []Unit) (assigned []Unit) {
-	var here []schedule.Unit
-	for _, global := range []bool{false, true} {
-		for _, u := range units {
-			if u.DesiredState == Inactive || u.Global() != global || !global && !u.RunsOn(machine.ID) {
-				continue
-			}
-			s, ok := u.Schedulable(), true
-			if global {
-				ok, _ = schedule.AdmitsGlobal(machine.Schedulable(), here, s)
-			}
-			if ok {
-				assigned, here = append(assigned, u), append(here, s)
-			}
-		}
-	}
-	return assigned
-}
-
 // Supply says whether a machine has the images and paths of a unit, see [unit.Containers]. The machine of the
 // unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a
 // fail-over needs no registry. A machine keeps its Supply up to date until the engine removes it.
@@ -67,25 +46,6 @@ type Supply struct {
 func (u Unit) IsSupplied(machine string) bool {
 	s := u.Supplies[machine]
 	return s.Hash == u.Hash.String() && s.Lacks == ""
-}
-
-func (u Unit) Lacks(machine string) string {
-	if s := u.Supplies[machine]; s.Lacks != "" && s.Hash == u.Hash.String() {
-		return s.Lacks
-	}
-	return ""
-}
-
-// BothOf returns a requirement that needs two others, which may be nil.
-func BothOf(own, added *constraint.Expr) *constraint.Expr {
-	if own == nil || added == nil {
-		return cmp.Or(own, added)
-	}
-	both, err := constraint.Parse(fmt.Sprintf("(%s) && %s", own, added))
-	if err != nil { // it is nested too deeply
-		return own
-	}
-	return both
 }
 
 // State is a desired or actual state of a unit. It does not say whether the unit works:
@@ -108,7 +68,7 @@ func ParseState(name string) (State, error) {
 	case Inactive, Loaded, Launched:
 		return s, nil
 	}
-	return "", Invalidf("invalid unit state %q: expect inactive, loaded or launched", name)
+	return "", invalidf("invalid unit state %q: expect inactive, loaded or launched", name)
 }
 
 // Unit is a unit of the cluster.
@@ -186,8 +146,8 @@ func (u Unit) Schedulable() schedule.Unit {
 		}
 	}
 	if u.Options.Copies > 0 && u.Machine+u.Pinned == "" { // only a first placement: a lost fact must evict no unit
-		pool, _ := constraint.Parse(PoolFact + "=yes") // it is valid
-		s.Require = BothOf(s.Require, pool)
+		pool, _ := constraint.Parse(label.PoolFact + "=yes") // it is valid
+		s.Require = label.BothOf(s.Require, pool)
 	}
 	if u.Options.PinFirst {
 		s.MachineID = cmp.Or(u.Pinned, s.MachineID)

@@ -3,25 +3,12 @@ package record
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
 )
-
-// WhyNotPooled returns why the files of a volume of the unit are not where a volume of Podman has them, or "".
-func (u Unit) WhyNotPooled(v unit.Volume) string {
-	switch {
-	case v.IsFolder(), strings.HasPrefix(v.Name, "/"):
-		return ""
-	case u.HasDockerVolume():
-		return "it belongs to Docker"
-	case unit.IsOnDevice(u.Name, u.File, v):
-		return "Podman mounts it from a Device="
-	}
-	return ""
-}
 
 // DataFault says that the files of a volume are not the data that its record names. The zero value is no fault.
 type DataFault struct {
@@ -119,7 +106,7 @@ func (v Volume) UsedBy(name string) bool {
 }
 
 // Where returns the name of the machine, or else its abbreviated ID.
-func (v Volume) Where() string { return NameOf(v.Host, v.Machine) }
+func (v Volume) Where() string { return label.MachineName(v.Host, v.Machine) }
 
 // Binds reports whether new users must come to this machine.
 func (v Volume) Binds() bool {

@@ -201,7 +201,7 @@ func (c *cluster) join(digit string, metadata []string) error {
 			m.Capacity = &schedule.Resources{CPU: cpu, Memory: 1 << 30}
 			continue
 		}
-		if fact := map[string]string{"name": "hostname", "btrfs": record.PoolFact}[k]; fact != "" {
+		if fact := map[string]string{"name": "hostname", "btrfs": "btrfs"}[k]; fact != "" {
 			m.Facts[fact] = v
 			continue
 		}

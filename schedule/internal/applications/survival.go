@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/groupname"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -345,7 +346,7 @@ func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository.Address != ""
 	for _, id := range j.layout.RankTargets(g) {
 		_, unfit := j.layout.CheckHolder(g, id)
-		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[record.ResticFact] != ""
+		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[label.ResticFact] != ""
 		if isRestorable && canRestore {
 			move.To = id
 			c.Kind = caveatRestore

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -96,7 +97,7 @@ func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l 
 			result.Error = host + " is down"
 		case clusterLevel < level.SafeDefaults:
 			result.Error = fmt.Sprintf("a backup outside the pool needs cluster level %d: upgrade all machines first", level.SafeDefaults)
-		case machines[at].Facts[record.PoolFact]+machines[at].Facts[record.PoolLacksFact] == "":
+		case machines[at].Facts[label.PoolFact]+machines[at].Facts[label.PoolLacksFact] == "":
 			result.Error = host + " makes no backups, which need strake with systemd"
 		case coverage == layout.CoverageUndecided:
 			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -71,7 +72,7 @@ func (k *Keeper) repository(ctx context.Context) (Repository, record.Repository,
 // saverOf returns the machine that backs up a group. A holder spares the source that work.
 func saverOf(cache *recordstore.Cache, g record.VolumeGroup) string {
 	for _, h := range g.Holders {
-		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[record.ResticFact] != "" {
+		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[label.ResticFact] != "" {
 			return h.Machine
 		}
 	}

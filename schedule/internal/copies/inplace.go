@@ -188,8 +188,8 @@ func (s *placeSaver) look(ctx context.Context, set []record.Volume) (now state, 
 	for _, v := range outermost(set) {
 		for _, user := range v.Users {
 			u, exists := s.cache.Load().Unit(user.Unit)
-			if exists && u.WhyNotPooled(placeOf(v)) != "" {
-				return now, unsavableError{fmt.Errorf("volume %s: %s", v.Name, u.WhyNotPooled(placeOf(v)))}
+			if exists && layout.WhyNotPooled(u, placeOf(v)) != "" {
+				return now, unsavableError{fmt.Errorf("volume %s: %s", v.Name, layout.WhyNotPooled(u, placeOf(v)))}
 			}
 		}
 		stamp, err := s.Disk.Stamp(ctx, placeOf(v), v.Epoch)

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
@@ -53,7 +54,7 @@ func (k *Keeper) storeBackups(store Store) job { return (&storeSaver{Keeper: k, 
 
 func (s *storeSaver) isInCharge() bool {
 	machines := s.cache.Load().Machines()
-	first := max(0, slices.IndexFunc(machines, func(m record.Machine) bool { return m.Facts[record.ResticFact] != "" }))
+	first := max(0, slices.IndexFunc(machines, func(m record.Machine) bool { return m.Facts[label.ResticFact] != "" }))
 	return len(machines) > 0 && machines[first].ID == s.self
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -49,7 +50,7 @@ func privateOf(u record.Unit, m record.Machine, s unit.State) *private {
 	return p
 }
 
-func hasTunnel(m record.Machine) bool { return m.Facts[record.OverlayFact] != "" }
+func hasTunnel(m record.Machine) bool { return m.Facts[label.OverlayFact] != "" }
 
 // label returns the first label of the target of an SRV record. The instances on one machine differ in it.
 func (p *private) label() string { return strings.ReplaceAll(p.Addr.String(), ".", "-") }

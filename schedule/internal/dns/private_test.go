@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/dns"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -16,7 +17,7 @@ import (
 const private = "10.244.1.239"
 
 func (c *cluster) joinWithTunnel(id, addr string) {
-	m := record.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{record.OverlayFact: "10.244.1.0"}}
+	m := record.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{label.OverlayFact: "10.244.1.0"}}
 	_, err := c.reg.Join(c.Context(), m, "1", time.Hour)
 	c.ok(err)
 }

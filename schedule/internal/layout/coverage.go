@@ -1,9 +1,11 @@
 package layout
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -125,7 +127,7 @@ func (l *Layout) AsFiles(m record.Move) record.Move {
 		}
 		isOneGroup = isOneGroup && g.ID == m.Group.ID
 	}
-	if m.From != m.To && (!isOneGroup || l.Machines[m.To].Facts[record.PoolFact] == "") {
+	if m.From != m.To && (!isOneGroup || l.Machines[m.To].Facts[label.PoolFact] == "") {
 		m.Group.ID = ""
 	}
 	return m
@@ -146,4 +148,26 @@ func (l *Layout) skippedVolumes(m record.Move) (skipped []string) {
 		}
 	}
 	return skipped
+}
+
+// PoolLack returns a sentence that says why the machine can keep no pool, or "" if it can.
+func PoolLack(m record.Machine) string {
+	if m.Facts[label.PoolFact] != "" {
+		return ""
+	}
+	const unknown = "btrfs-progs, btrfs in the kernel, or loop devices" // an older release does not tell
+	return m.Name() + " lacks " + cmp.Or(m.Facts[label.PoolLacksFact], unknown)
+}
+
+// WhyNotPooled returns why the files of a volume of the unit are not where a volume of Podman has them, or "".
+func WhyNotPooled(u record.Unit, v unit.Volume) string {
+	switch {
+	case v.IsFolder(), strings.HasPrefix(v.Name, "/"):
+		return ""
+	case u.HasDockerVolume():
+		return "it belongs to Docker"
+	case unit.IsOnDevice(u.Name, u.File, v):
+		return "Podman mounts it from a Device="
+	}
+	return ""
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,33 +35,33 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 	kept, keptIn, errKept := l.Groups.Kept(q.Kept)
 	switch {
 	case q.Cause != record.MoveRestore && (q.Cause != record.MoveFailover || q.RestoreOptions != record.RestoreOptions{}):
-		return m, record.Invalidf("a recovery is a restore, or a fail-over without further options")
+		return m, invalid.Errorf("a recovery is a restore, or a fail-over without further options")
 	case q.Dir != "" && !strings.HasPrefix(q.Dir, "/"):
-		return m, record.Invalidf("%s is no absolute path", q.Dir)
+		return m, invalid.Errorf("%s is no absolute path", q.Dir)
 	case q.Kept != "" && errKept != nil:
 		return m, errKept
 	case q.Undo && (kept.Update == nil || keptIn != g.ID):
-		return m, record.Invalidf("an undo needs a point of volume %s from before an update, see: fleetctl volume points %[1]s", q.Volume)
+		return m, invalid.Errorf("an undo needs a point of volume %s from before an update, see: fleetctl volume points %[1]s", q.Volume)
 	case q.Undo && q.Dir != "":
-		return m, record.Invalidf("an undo puts no files into a folder")
+		return m, invalid.Errorf("an undo puts no files into a folder")
 	case q.Kept != "" && (kept.Snapshot == "" || l.CheckUp(kept.Machine) != nil):
-		return m, record.Invalidf("the kept data is on %s, which has not returned", l.MachineName(kept.Machine))
+		return m, invalid.Errorf("the kept data is on %s, which has not returned", l.MachineName(kept.Machine))
 	case q.Kept != "" && cmp.Or(q.To, kept.Machine) != kept.Machine:
-		return m, record.Invalidf("the kept data is on %s, and can be restored only there", l.MachineName(kept.Machine))
+		return m, invalid.Errorf("the kept data is on %s, and can be restored only there", l.MachineName(kept.Machine))
 	case q.Kept != "" && !slices.ContainsFunc(kept.Volumes, unit.Volume{Name: q.Volume}.Overlaps):
-		return m, record.Invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
+		return m, invalid.Errorf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
 	case q.Kept == "" && q.Cause == record.MoveRestore && l.Repository.Address == "":
-		return m, record.Invalidf("the cluster has no backups, see: strake backup --help")
+		return m, invalid.Errorf("the cluster has no backups, see: strake backup --help")
 	case isOutside && l.VolumesByName[q.Volume] == nil:
-		return m, record.Invalidf("no volume has the name %s, see: fleetctl volume list", q.Volume)
+		return m, invalid.Errorf("no volume has the name %s, see: fleetctl volume list", q.Volume)
 	case isOutside && rec.Name == "":
-		return m, record.Invalidf("volume %s has no record on a machine with the ID %q, see: fleetctl volume list", q.Volume, q.From)
+		return m, invalid.Errorf("volume %s has no record on a machine with the ID %q, see: fleetctl volume list", q.Volume, q.From)
 	case isOutside && (q.Cause == record.MoveFailover || q.Kept != ""):
-		return m, record.Invalidf("volume %s is not in a pool, so only its backups can replace it, see: fleetctl volume points %[1]s", q.Volume)
+		return m, invalid.Errorf("volume %s is not in a pool, so only its backups can replace it, see: fleetctl volume points %[1]s", q.Volume)
 	case isOutside && l.Coverage(rec) != CoveredInPlace:
-		return m, record.Invalidf("volume %s gets no backups. For earlier ones, use restore with --to", q.Volume)
+		return m, invalid.Errorf("volume %s gets no backups. For earlier ones, use restore with --to", q.Volume)
 	case isOutside && !rec.Binds():
-		return m, record.Invalidf("volume %s belongs to a global unit: use restore with --to, and then fleetctl volume import", q.Volume)
+		return m, invalid.Errorf("volume %s belongs to a global unit: use restore with --to, and then fleetctl volume import", q.Volume)
 	case q.Dir != "":
 		to := cmp.Or(q.To, kept.Machine, l.readerOfBackups(g, q.From))
 		m = record.Move{Cause: record.MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
@@ -70,10 +72,10 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 	default:
 		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
 		if errors.Is(err, ErrNoRoom) {
-			err = record.Invalidf("%w. %s, or add a machine", err, MendingOf(err))
+			err = invalid.Errorf("%w. %s, or add a machine", err, MendingOf(err))
 		}
 		if err == nil && m.Group.ID == "" && q.Kept != "" {
-			err = record.Invalidf("the units of volume %s have further volumes on %s, which the kept data lacks: use restore with --to", q.Volume, l.MachineName(q.From))
+			err = invalid.Errorf("the units of volume %s have further volumes on %s, which the kept data lacks: use restore with --to", q.Volume, l.MachineName(q.From))
 		}
 		if err == nil && m.Group.ID == "" {
 			m.Skipped = l.skippedVolumes(m)
@@ -95,7 +97,7 @@ func (l *Layout) readerOfBackups(g record.VolumeGroup, from string) string {
 	}
 	for _, id := range l.RankTargets(g) {
 		facts := l.Machines[id].Facts
-		if (g.ID == "" || facts[record.PoolFact] != "") && facts[record.ResticFact] != "" {
+		if (g.ID == "" || facts[label.PoolFact] != "") && facts[label.ResticFact] != "" {
 			return id
 		}
 	}
@@ -111,9 +113,9 @@ func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to 
 	case err != nil:
 		return m, err
 	case down != nil && !m.IsRecovery():
-		return m, record.Invalidf("%v, see: fleetctl volume failover --help", down)
+		return m, invalid.Errorf("%v, see: fleetctl volume failover --help", down)
 	case down == nil && cause == record.MoveFailover && g.Fault == "":
-		return m, record.Invalidf("%s is up, and has the data. To lose no writes, see: fleetctl volume move --help", l.MachineName(g.Machine))
+		return m, invalid.Errorf("%s is up, and has the data. To lose no writes, see: fleetctl volume move --help", l.MachineName(g.Machine))
 	}
 	targets := l.RankTargets(g)
 	tried := l.LastFailure(m).Tried
@@ -136,7 +138,7 @@ func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to 
 		}
 		obstacle := cmp.Or(l.CheckVolumeMove(m), l.checkOwnerIDs(m))
 		if h := g.Holder(m.To); cause == record.MoveFailover && (h == nil || h.Snapshot == "") {
-			obstacle = record.Invalidf("%s has no copy of %s", l.MachineName(m.To), g.Subject())
+			obstacle = invalid.Errorf("%s has no copy of %s", l.MachineName(m.To), g.Subject())
 		} else if obstacle == nil && to == "" {
 			obstacle = l.checkRoom(m)
 		}
@@ -146,7 +148,7 @@ func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to 
 		}
 		err = cmp.Or(err, obstacle)
 	}
-	return m, cmp.Or(err, record.Invalidf("no other machine is up"))
+	return m, cmp.Or(err, invalid.Errorf("no other machine is up"))
 }
 
 // LastFailure returns the last move with the same units, cause and source if it has failed, or the zero value.
@@ -164,7 +166,7 @@ func (l *Layout) LastFailure(m record.Move) record.Move {
 // gatherGroup is gatherVolumes for a group.
 func (l *Layout) gatherGroup(g record.VolumeGroup) (record.Move, error) {
 	if len(g.Volumes) == 0 {
-		return record.Move{}, record.Invalidf("the volumes have left the pool")
+		return record.Move{}, invalid.Errorf("the volumes have left the pool")
 	}
 	return l.GatherVolumes(g.Volumes[0].Name, g.Machine, "")
 }
@@ -175,11 +177,11 @@ func (l *Layout) checkPool(m record.Move) error {
 		g := l.Groups.Of(v.Name, m.From)
 		travelsAsFiles := g.Auto && m.Group.ID == ""
 		if g.ID != m.Group.ID && m.From != m.To && !travelsAsFiles {
-			return record.Invalidf("volume %s is not in one pool with %s. If its units only read it, give the other machines its files, and forget it", v.Name, m.Volumes[0].Name)
+			return invalid.Errorf("volume %s is not in one pool with %s. If its units only read it, give the other machines its files, and forget it", v.Name, m.Volumes[0].Name)
 		}
 	}
-	if m.Group.ID != "" && l.Machines[m.To].Facts[record.PoolFact] == "" {
-		return record.Invalidf("%s", l.Machines[m.To].PoolLack())
+	if m.Group.ID != "" && l.Machines[m.To].Facts[label.PoolFact] == "" {
+		return invalid.Errorf("%s", PoolLack(l.Machines[m.To]))
 	}
 	return nil
 }
@@ -193,10 +195,10 @@ func (l *Layout) checkRoom(m record.Move) error {
 	for _, name := range m.Units {
 		switch u := l.Members[name]; {
 		case u == nil || m.To == m.From:
-		case u.Group != nil && u.Lacks(m.To) != "":
-			return record.Invalidf("%s cannot start %s: %s", l.MachineName(m.To), name, u.Lacks(m.To))
+		case u.Group != nil && Lacks(u.Unit, m.To) != "":
+			return invalid.Errorf("%s cannot start %s: %s", l.MachineName(m.To), name, Lacks(u.Unit, m.To))
 		case !seen[u.Group] && !l.fits(u.Group, m.To):
-			return record.Invalidf("%s has %w for %s", l.MachineName(m.To), ErrNoRoom, l.whyNoFit(u.Group, m.To))
+			return invalid.Errorf("%s has %w for %s", l.MachineName(m.To), ErrNoRoom, l.whyNoFit(u.Group, m.To))
 		default:
 			seen[u.Group] = true
 		}
@@ -232,7 +234,7 @@ func (l *Layout) CheckHolder(g record.VolumeGroup, machine string) (isAllowed bo
 	m, err := l.gatherGroup(g)
 	m.To = machine
 	m = l.AsFiles(m)
-	isAllowed = l.Machines[machine].Facts[record.PoolFact] != "" &&
+	isAllowed = l.Machines[machine].Facts[label.PoolFact] != "" &&
 		!slices.ContainsFunc(m.Units, func(name string) bool { return l.Members[name] != nil && !l.allowed(l.Members[name])[machine] })
 	return isAllowed, cmp.Or(err, l.CheckVolumeMove(m), l.checkOwnerIDs(m), l.checkRoom(m))
 }

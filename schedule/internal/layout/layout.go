@@ -13,6 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
+	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -90,7 +92,7 @@ const noMachine = "the machine of its data"
 
 // New returns the layout of a cluster.
 func New(units []record.Unit, machines []record.Machine, volumes []record.Volume) *Layout {
-	return NewNamed(units, machines, volumes, record.NamesOf(machines))
+	return NewNamed(units, machines, volumes, NamesOf(machines))
 }
 
 func NewNamed(units []record.Unit, machines []record.Machine, volumes []record.Volume, names record.Names) *Layout {
@@ -189,7 +191,7 @@ func (m *Member) IsFree() bool { return m.Global() || m.Profile.Unpinned }
 func (l *Layout) arrange(g *group) {
 	if slices.ContainsFunc(g.Members, (*Member).isTravelling) {
 		for _, m := range g.Members {
-			m.machineID = cmp.Or(m.Home, m.Destination())
+			m.machineID = cmp.Or(m.Home, procedure.Destination(m.Unit))
 		}
 		return
 	}
@@ -339,7 +341,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 		s.MachineID = noMachine
 	}
 	if m.isTravelling() {
-		switch s.MachineID = m.Destination(); s.MachineID {
+		switch s.MachineID = procedure.Destination(m.Unit); s.MachineID {
 		case m.Machine:
 		case m.Move.To:
 			s.Given = m.Move.Ports[name]
@@ -369,7 +371,7 @@ func (l *Layout) Cluster() schedule.Cluster {
 	for _, m := range l.Sorted {
 		c.Units = append(c.Units, l.Schedulable(m.Name))
 		if m.Machine != "" {
-			c.Placed[m.Name] = m.Destination()
+			c.Placed[m.Name] = procedure.Destination(m.Unit)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.Machines)) {
@@ -460,7 +462,7 @@ func (l *Layout) MachinesOf(m *Member) []string {
 			for _, m := range slices.Concat(l.on[id], l.on[""]) {
 				units = append(units, m.Unit)
 			}
-			for _, u := range record.Assigned(l.Machines[id], units) {
+			for _, u := range Assigned(l.Machines[id], units) {
 				l.globals[u.Name] = append(l.globals[u.Name], id)
 			}
 		}
@@ -501,4 +503,34 @@ func (l *Layout) WhyUnplaced(name string) string {
 // records, unlike [Registry.Layout].
 func ClusterOf(units []record.Unit, machines []record.Machine) schedule.Cluster {
 	return New(units, machines, nil).Cluster()
+}
+
+// NamesOf returns the names of registered machines.
+func NamesOf(machines []record.Machine) record.Names {
+	names := make(record.Names, len(machines))
+	for _, m := range machines {
+		names[m.ID] = record.NamedMachine{Name: m.Facts[label.NameFact]}
+	}
+	return names
+}
+
+// Assigned selects the units that a machine must load: the units that are scheduled to it, and then
+// the global units that it admits. If two global units conflict, it selects the first one.
+func Assigned(machine record.Machine, units []record.Unit) (assigned []record.Unit) {
+	var here []schedule.Unit
+	for _, global := range []bool{false, true} {
+		for _, u := range units {
+			if u.DesiredState == record.Inactive || u.Global() != global || !global && !u.RunsOn(machine.ID) {
+				continue
+			}
+			s, ok := u.Schedulable(), true
+			if global {
+				ok, _ = schedule.AdmitsGlobal(machine.Schedulable(), here, s)
+			}
+			if ok {
+				assigned, here = append(assigned, u), append(here, s)
+			}
+		}
+	}
+	return assigned
 }

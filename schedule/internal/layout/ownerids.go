@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -54,7 +55,7 @@ func (l *Layout) checkOwnerIDs(m record.Move) error {
 			for _, owner := range slices.Sorted(maps.Keys(v.OwnerIDs)) {
 				if ids := ownerIDsOn(l.Machines[m.To], owner); ids != "" && ids != v.OwnerIDs[owner] {
 					const text = "the user %s has other IDs on %s (%s) than the files of volume %s (%s): give the user those IDs there with usermod and groupmod"
-					return record.Invalidf(text, owner, l.MachineName(m.To), ids, v.Name, v.OwnerIDs[owner])
+					return invalid.Errorf(text, owner, l.MachineName(m.To), ids, v.Name, v.OwnerIDs[owner])
 				}
 			}
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -185,7 +186,7 @@ func CheckServices(name string, f *unit.File, units []record.Unit, machines []re
 	for _, m := range machines {
 		byID[m.ID] = m
 	}
-	unable := slices.IndexFunc(machines, func(m record.Machine) bool { return m.Facts[record.ServicesFact] == "" })
+	unable := slices.IndexFunc(machines, func(m record.Machine) bool { return m.Facts[label.ServicesFact] == "" })
 	for _, r := range u.Options.Routes {
 		key, reason := "Expose", conflict(u, r.Frontend, units, byID, func(record.Unit) bool { return true })
 		if r.Host != "" {

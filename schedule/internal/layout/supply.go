@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -23,7 +24,7 @@ func (l *Layout) steer(g *group) {
 			return
 		}
 		for id, s := range m.Supplies {
-			if m.Lacks(id) != "" && (!s.Stays || id != m.Machine) {
+			if Lacks(m.Unit, id) != "" && (!s.Stays || id != m.Machine) {
 				lacking = append(lacking, id)
 			} else if _, up := l.Machines[m.Machine]; !up && g.isSupplied(id) {
 				ready = append(ready, id)
@@ -32,7 +33,7 @@ func (l *Layout) steer(g *group) {
 	}
 	among := func(operator string, ids []string) *constraint.Expr {
 		ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-		e, _ := constraint.Parse(fmt.Sprintf(`%s %s ("%s")`, record.IDLabel, operator, strings.Join(ids, `", "`))) // an ID with a quote goes without
+		e, _ := constraint.Parse(fmt.Sprintf(`%s %s ("%s")`, label.ID, operator, strings.Join(ids, `", "`))) // an ID with a quote goes without
 		return e
 	}
 	if ready != nil {
@@ -53,7 +54,7 @@ func (g *group) addSteering(s *schedule.Unit) {
 	if g.prefer != nil {
 		s.Prefer = append(slices.Clip(s.Prefer), schedule.Preference{Weight: 1, Expr: g.prefer})
 	}
-	s.Require = record.BothOf(s.Require, g.require)
+	s.Require = label.BothOf(s.Require, g.require)
 }
 
 // NeedsStandby reports whether a unit works on its machine, could fail over, and no second machine has or gets
@@ -66,7 +67,7 @@ func (l *Layout) NeedsStandby(name string) bool {
 	for id := range m.Supplies {
 		isUnfit := func(o *Member) bool {
 			_, isAsked := o.Supplies[id]
-			return !l.allowed(o)[id] || o.Profile.NeedsSupply() && (!isAsked || o.Lacks(id) != "")
+			return !l.allowed(o)[id] || o.Profile.NeedsSupply() && (!isAsked || Lacks(o.Unit, id) != "")
 		}
 		if id != m.Machine && l.Machines[id].State == schedule.Open && !slices.ContainsFunc(m.Group.Members, isUnfit) {
 			return false
@@ -80,8 +81,8 @@ func (l *Layout) lacks(m *Member) string {
 	hosts := map[string][]string{} // by reason
 	for _, o := range m.Group.Members {
 		for _, id := range slices.Sorted(maps.Keys(o.Supplies)) {
-			if _, up := l.Machines[id]; up && id != m.Machine && o.Lacks(id) != "" && !slices.Contains(hosts[o.Lacks(id)], l.MachineName(id)) {
-				hosts[o.Lacks(id)] = append(hosts[o.Lacks(id)], l.MachineName(id))
+			if _, up := l.Machines[id]; up && id != m.Machine && Lacks(o.Unit, id) != "" && !slices.Contains(hosts[Lacks(o.Unit, id)], l.MachineName(id)) {
+				hosts[Lacks(o.Unit, id)] = append(hosts[Lacks(o.Unit, id)], l.MachineName(id))
 			}
 		}
 	}
@@ -95,8 +96,16 @@ func (l *Layout) lacks(m *Member) string {
 
 // WhyNoStandby returns why no second machine can take a unit that could fail over, or "".
 func (l *Layout) WhyNoStandby(m *Member) string {
-	if !l.NeedsStandby(m.Name) || !slices.ContainsFunc(slices.Collect(maps.Keys(m.Supplies)), func(id string) bool { return m.Lacks(id) != "" }) {
+	if !l.NeedsStandby(m.Name) || !slices.ContainsFunc(slices.Collect(maps.Keys(m.Supplies)), func(id string) bool { return Lacks(m.Unit, id) != "" }) {
 		return ""
 	}
 	return l.lacks(m)
+}
+
+// Lacks returns why a machine cannot start the present file of a unit, or "".
+func Lacks(u record.Unit, machine string) string {
+	if s := u.Supplies[machine]; s.Lacks != "" && s.Hash == u.Hash.String() {
+		return s.Lacks
+	}
+	return ""
 }

@@ -18,7 +18,7 @@ func (l *Layout) planUndo(g record.VolumeGroup, update *record.Update) *record.U
 	}
 	g.Version = update.Before
 	for _, u := range l.Sorted {
-		_, isOld := record.VersionOf(update.Before, u.Name)
+		isOld := slices.ContainsFunc(update.Before, func(v record.UnitVersion) bool { return v.Unit == u.Name })
 		if isOld || !g.Affects(u.Unit) || u.DesiredState == record.Inactive {
 			continue
 		}

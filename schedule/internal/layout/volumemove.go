@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -53,7 +54,7 @@ func (l *Layout) GatherVolumes(name, from, to string) (record.Move, error) {
 	here := slices.DeleteFunc(slices.Clone(all), func(c record.Volume) bool { return c.Machine != from || !c.Binds() })
 	first := slices.IndexFunc(here, func(c record.Volume) bool { return c.Name == name })
 	if first < 0 {
-		return m, record.Invalidf("%s has no volume %s that binds a unit", l.MachineName(from), name)
+		return m, invalid.Errorf("%s has no volume %s that binds a unit", l.MachineName(from), name)
 	}
 	ifLoaded, pooled := l.withAllLoaded(), l.Groups.Of(name, from)
 	// A pool has the volumes of loaded units. The data and the ties of other units must not block its fail-over.
@@ -122,7 +123,7 @@ func (l *Layout) addVolume(m *record.Move, c record.Volume) {
 
 func (l *Layout) CheckUp(machine string) error {
 	if _, up := l.Machines[machine]; !up {
-		return record.Invalidf("machine %s is out of reach", l.MachineName(machine))
+		return invalid.Errorf("machine %s is out of reach", l.MachineName(machine))
 	}
 	return nil
 }
@@ -134,27 +135,27 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 	}
 	target := l.MachineName(m.To)
 	if l.Machines[m.To].State != schedule.Open && m.To != m.From {
-		return record.Invalidf("%s takes no units, see: fleetctl uncordon %[1]s", target)
+		return invalid.Errorf("%s takes no units, see: fleetctl uncordon %[1]s", target)
 	}
 	for _, c := range l.Volumes() {
 		if c.Machine == m.To && m.To != m.From && !c.Forgotten && m.Carries(c.Name) {
-			return record.Invalidf("%s has its own data in %s, see: fleetctl volume forget --help", target, c.Name)
+			return invalid.Errorf("%s has its own data in %s, see: fleetctl volume forget --help", target, c.Name)
 		}
 	}
 	for _, u := range l.Sorted {
 		writes := slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && m.Carries(v.Name) })
 		switch {
 		case !m.HasUnit(u.Name) && writes && slices.ContainsFunc(l.MachinesOf(u), isEnd):
-			return record.Invalidf("%s writes the data and does not move with it: unload it first", u.Name)
+			return invalid.Errorf("%s writes the data and does not move with it: unload it first", u.Name)
 		case !m.HasUnit(u.Name) || m.To == m.From:
 		case !l.allowed(u)[m.To]:
-			return record.Invalidf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
+			return invalid.Errorf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
 		case u.HasDockerVolume():
-			return record.Invalidf("%s has a volume of Docker, which must be copied by hand", u.Name)
+			return invalid.Errorf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.Home != "" && u.data == "":
-			return record.Invalidf("%s would have to move, too, but %s", u.Name, u.whyHome())
+			return invalid.Errorf("%s would have to move, too, but %s", u.Name, u.whyHome())
 		case u.Home == "" && u.Machine != "" && !u.IsFree() && len(unit.PossibleData(u.Name, u.File)) > 0:
-			return record.Invalidf("%s would move without its data: add Pin=first to its [X-Fleet] to copy that, too, or Pin=no", u.Name)
+			return invalid.Errorf("%s would move without its data: add Pin=first to its [X-Fleet] to copy that, too, or Pin=no", u.Name)
 		}
 	}
 	return nil
@@ -162,5 +163,5 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 
 // BusyWith refuses a request about data that an unfinished move changes.
 func (l *Layout) BusyWith(m record.Move) error {
-	return record.Invalidf("nothing has changed: first wait for the %s", m.Describe(l.MachineName))
+	return invalid.Errorf("nothing has changed: first wait for the %s", m.Describe(l.MachineName))
 }

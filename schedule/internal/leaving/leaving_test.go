@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
@@ -30,7 +31,7 @@ func newCluster(t *testing.T, machines ...string) cluster {
 	t.Cleanup(func() { store.Close() })
 	c := cluster{t, &leaving.Copies{Registry: recordstore.New(store, recordstore.Config{}), Machine: "m1"}}
 	for _, id := range machines {
-		m := record.Machine{ID: id, Facts: map[string]string{"hostname": id, record.PoolFact: "yes"}}
+		m := record.Machine{ID: id, Facts: map[string]string{"hostname": id, label.PoolFact: "yes"}}
 		_, err := c.Registry.Join(t.Context(), m, id, 24*time.Hour)
 		c.ok(err)
 	}

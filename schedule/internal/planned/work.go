@@ -148,3 +148,6 @@ func (w Work) ExcusesProblem(u record.UnitSummary, v record.Verdict, now time.Ti
 	}
 	return isJudged
 }
+
+// JobPatience is the time for which a drain or a rebalance waits for a running job.
+const JobPatience = 5 * time.Minute

@@ -44,8 +44,8 @@ func TestEachWayThroughAMoveEndsAndHasItsActors(t *testing.T) {
 		case procedure.StopSource:
 			actor = m.From
 		}
-		if m.Actor() != actor {
-			t.Errorf("kind %d in %s: got the actor %q, want %q", procedure.KindOf(m), m.Phase, m.Actor(), actor)
+		if procedure.Actor(m) != actor {
+			t.Errorf("kind %d in %s: got the actor %q, want %q", procedure.KindOf(m), m.Phase, procedure.Actor(m), actor)
 		}
 		leavesNewData := m.Volumes != nil && m.Phase == record.MoveStarting && step.Failed != record.MoveFailed
 		if leavesNewData {

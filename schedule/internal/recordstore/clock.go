@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -22,17 +23,17 @@ const (
 var ErrClocksDiffer = errors.New("most machines do not confirm the clock of this machine")
 
 // AgreedTime asks the machines for their clocks, see Config.ReadClock. An error may be [ErrClocksDiffer].
-func (r *Registry) AgreedTime(ctx context.Context) (record.AgreedTime, error) {
+func (r *Registry) AgreedTime(ctx context.Context) (agreed.Time, error) {
 	voters, err := r.voters(ctx)
 	if err != nil {
-		return record.AgreedTime{}, err
+		return agreed.Time{}, err
 	}
 	votes := r.countVotes(ctx, voters)
 	if voters != nil && 2*votes <= len(voters) {
-		return record.AgreedTime{}, ErrClocksDiffer
+		return agreed.Time{}, ErrClocksDiffer
 	}
 	now, steady, hasJumped := r.clock.read()
-	t := record.AgreedTime{Now: now, IsUnanimous: votes == len(voters), Measured: steady}
+	t := agreed.Time{Now: now, IsUnanimous: votes == len(voters), Measured: steady}
 	if voters != nil && !hasJumped {
 		t.Measured = math.MaxInt64
 	}
@@ -66,7 +67,7 @@ func (r *Registry) countVotes(ctx context.Context, voters []record.Machine) int 
 	for _, m := range voters {
 		asking.Go(func() {
 			theirs, err := r.clock.ask(ctx, m.ID)
-			if err == nil && r.Now().Sub(theirs).Abs() <= record.MaxClockOffset {
+			if err == nil && r.Now().Sub(theirs).Abs() <= agreed.MaxOffset {
 				votes.Add(1)
 			}
 		})
@@ -102,7 +103,7 @@ func (c *wallClock) read() (now time.Time, steady time.Duration, hasJumped bool)
 	defer c.mu.Unlock()
 	now, at := c.now().Round(0).UTC(), time.Now()
 	expected := c.last.Add(at.Sub(c.lastAt))
-	if record.IsInFuture(now, expected) {
+	if agreed.IsInFuture(now, expected) {
 		c.steadyAt = at
 		c.hasJumped = true
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -233,7 +234,7 @@ type rebalanceValue struct {
 // than zero; otherwise the error is an [*InvalidError].
 func (r *Registry) RequestRebalance(ctx context.Context, req schedule.Rebalance) error {
 	if req.Budget <= 0 || req.MinGain < 0 {
-		return record.Invalidf("invalid budget %d with least gain %d: expect a number of moves", req.Budget, req.MinGain)
+		return invalid.Errorf("invalid budget %d with least gain %d: expect a number of moves", req.Budget, req.MinGain)
 	}
 	value := encode(rebalanceValue{Goal: record.FormatGoal(req.Goal), Budget: req.Budget, MinGain: req.MinGain})
 	_, err := r.create(ctx, r.keys.rebalance(), value, rebalanceTTL)

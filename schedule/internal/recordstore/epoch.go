@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -62,7 +63,7 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	g := l.Groups.WithID(m.Group.ID)
 	hasCopy := slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Snapshot != "" && l.CheckUp(h.Machine) == nil })
 	if g.ID != "" && (from == to || hasCopy || g.Fault == "" && l.CheckUp(from) == nil) {
-		return record.Invalidf("volume %s is in the pool of %s. For other data, use fleetctl volume failover or restore; to start empty, forget it", name, l.MachineName(from))
+		return invalid.Errorf("volume %s is in the pool of %s. For other data, use fleetctl volume failover or restore; to start empty, forget it", name, l.MachineName(from))
 	}
 	if from == to {
 		return r.ReplaceEpoch(ctx, name, from, epoch.Any)
@@ -70,7 +71,7 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	for _, u := range l.Sorted {
 		isRunning := slices.ContainsFunc(c.States(u.Name), func(s record.UnitState) bool { return s.Machine == from && !s.State.IsDown() })
 		if isRunning && slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && m.Carries(v.Name) }) {
-			return record.Invalidf("%s writes the data on %s: stop it first, or see: fleetctl volume move --help", u.Name, l.MachineName(from))
+			return invalid.Errorf("%s writes the data on %s: stop it first, or see: fleetctl volume move --help", u.Name, l.MachineName(from))
 		}
 	}
 	if err := l.CheckVolumeMove(l.AsFiles(m)); err != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -180,11 +180,11 @@ func (l keyLayout) parse(key string) path {
 func checkSegment(what, s string) error {
 	switch {
 	case s == "":
-		return record.Invalidf("%s cannot be empty", what)
+		return invalid.Errorf("%s cannot be empty", what)
 	case strings.HasPrefix(s, "_"):
-		return record.Invalidf("%s cannot start in %q", what, "_")
+		return invalid.Errorf("%s cannot start in %q", what, "_")
 	case s == "." || s == ".." || strings.Contains(s, "/"):
-		return record.Invalidf("invalid %s: %q", what, s)
+		return invalid.Errorf("invalid %s: %q", what, s)
 	}
 	return nil
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -158,7 +160,7 @@ func (r *Registry) Join(ctx context.Context, m record.Machine, incarnation strin
 	if err := checkMachine(m); err != nil {
 		return nil, &record.InvalidError{Err: err}
 	}
-	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), incarnation: incarnation, name: m.Facts[record.NameFact]}
+	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), incarnation: incarnation, name: m.Facts[label.NameFact]}
 	var ev kv.Event
 	p, err := reg.renewLease(ctx, 0, ttl)
 	if err == nil {
@@ -278,7 +280,7 @@ func (reg *Registration) Update(ctx context.Context, m record.Machine) error {
 	if reg.inDoubt = reg.inDoubt || err != nil; err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
-	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[record.NameFact]
+	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[label.NameFact]
 	reg.presence.Store(&p)
 	reg.storeName(ctx)
 	return nil
@@ -356,7 +358,7 @@ var metadataName = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
 // metadata key.
 func CheckMetadata(machine, key string) error {
 	if checkSegment("machine ID", machine) != nil || checkSegment("metadata key", key) != nil || !metadataName.MatchString(key) {
-		return record.Invalidf("machine metadata path invalid")
+		return invalid.Errorf("machine metadata path invalid")
 	}
 	return nil
 }

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -44,14 +46,14 @@ func (r *Registry) CanMove(machines []record.Machine) bool {
 // AddMove stores a new move in place of a finished one with the same Key.
 func (r *Registry) AddMove(ctx context.Context, m record.Move) error {
 	if m.Subject() == "" {
-		return record.Invalidf("a move needs a unit or a volume")
+		return invalid.Errorf("a move needs a unit or a volume")
 	}
 	for _, name := range m.Units {
 		if err := checkKey(name, m.From); err != nil {
 			return err
 		}
 	}
-	ev, err := r.read(ctx, r.keys.key(movesDir, m.Key()), false)
+	ev, err := r.read(ctx, r.keys.key(movesDir, procedure.MoveKey(m)), false)
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
@@ -69,7 +71,7 @@ func (r *Registry) SetMove(ctx context.Context, m record.Move) (err error) {
 	if planned.OfMove(&m).IsTimed() {
 		next.Changed = time.Now().UTC()
 	}
-	key, value := r.keys.key(movesDir, m.Key()), encode(next)
+	key, value := r.keys.key(movesDir, procedure.MoveKey(m)), encode(next)
 	if old := decodeMove(&kv.Node{Value: m.Stored.Value}); old != nil {
 		value = kv.KeepUnknownFields(m.Stored.Value, encode(moveValue{*old, old.Changed}), value)
 	}

@@ -9,6 +9,9 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -36,7 +39,7 @@ func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch st
 		case m == nil:
 			return "", fmt.Errorf("unit %s: %w", name, ErrUnitNotFound)
 		case m.DesiredState != record.Launched:
-			return "", record.Invalidf("unit %s is not launched", name)
+			return "", invalid.Errorf("unit %s is not launched", name)
 		case slices.ContainsFunc(present, func(o record.Move) bool { return o.Cause == record.MoveRestart && o.Units[0] == name && !o.Finished() }):
 			return "", fmt.Errorf("unit %s: %w", name, ErrMoveChanged)
 		case !slices.Contains(names[:i], name):
@@ -63,7 +66,7 @@ func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
 	all, err := r.Moves(ctx)
 	named, isKnown := names[machine]
 	if err == nil && (!isKnown || named.Down) && !slices.ContainsFunc(all, func(m record.Move) bool { return m.From == machine }) {
-		return record.Invalidf("machine %s is not registered", names.Of(machine))
+		return invalid.Errorf("machine %s is not registered", names.Of(machine))
 	}
 	for _, m := range all {
 		if m.Cause != record.MoveDrain || m.From != machine || m.Phase != record.MoveComplete || m.Dismissed || m.Volumes != nil { // data would be down a second time
@@ -86,7 +89,7 @@ func (r *Registry) forgetDrain(ctx context.Context, machine string) error {
 		return err
 	}
 	return r.editDrain(ctx, machine, func(m *record.Move) {
-		m.Keeps, m.Dismissed = nil, m.Phase != record.MoveComplete || state.Node.Value != record.StateDraining
+		m.Keeps, m.Dismissed = nil, m.Phase != record.MoveComplete || state.Node.Value != record.FormatMachineState(schedule.Draining)
 	})
 }
 
@@ -100,7 +103,7 @@ func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*rec
 	all, err := r.Moves(ctx)
 	for _, old := range all {
 		m := old
-		if m.Maintains(machine) && m.Finished() {
+		if procedure.Maintains(m, machine) && m.Finished() {
 			edit(&m)
 		}
 		if encode(m) != encode(old) {

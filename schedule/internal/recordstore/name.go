@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -31,7 +32,7 @@ func (c *Cache) Names() record.Names {
 func (c *Cache) MachineName(id string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return record.NameOf(c.records.machines[id].named().Name, id)
+	return label.MachineName(c.records.machines[id].named().Name, id)
 }
 
 func (m *machineRecord) named() record.NamedMachine {
@@ -41,7 +42,7 @@ func (m *machineRecord) named() record.NamedMachine {
 	case m.object == nil:
 		return record.NamedMachine{Name: m.name, Down: true}
 	}
-	return record.NamedMachine{Name: cmp.Or(m.object.Facts[record.NameFact], m.name)}
+	return record.NamedMachine{Name: cmp.Or(m.object.Facts[label.NameFact], m.name)}
 }
 
 // CheckMachine returns ErrMachineNotFound unless a machine with this ID is or was registered.

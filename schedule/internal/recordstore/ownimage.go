@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/agreed"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -27,13 +30,13 @@ type loadedValue struct {
 const loadedLife = 7 * 24 * time.Hour
 
 func (r *Registry) loadedKey(name string) string {
-	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(record.PlainImageName(name)))))
+	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(stored.PlainImageName(name)))))
 }
 
 // SetLoadedImage gives a name to an own image. It changes no unit.
 func (r *Registry) SetLoadedImage(ctx context.Context, l record.LoadedImage) error {
 	if l.Name == "" || !l.Image.IsOwn() {
-		return record.Invalidf("a loaded image needs a name and an ID")
+		return invalid.Errorf("a loaded image needs a name and an ID")
 	}
 	_, err := r.set(ctx, r.loadedKey(l.Name), encode(loadedValue{LoadedImage: l, Used: l.Time}), 0)
 	return err
@@ -46,7 +49,7 @@ func (r *Registry) RemoveLoadedImage(ctx context.Context, name string) error {
 		return err
 	}
 	if !exists {
-		return record.Invalidf("no loaded image has the name %q, see: fleetctl image list", name)
+		return invalid.Errorf("no loaded image has the name %q, see: fleetctl image list", name)
 	}
 	return r.delete(ctx, r.loadedKey(name), kv.DeleteOptions{})
 }
@@ -100,7 +103,7 @@ func decodeLoaded(n kv.Node) (v loadedValue) {
 }
 
 // ageLoaded renews or deletes one name.
-func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit, now record.AgreedTime) error {
+func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit, now agreed.Time) error {
 	v := decodeLoaded(n)
 	isUsed := slices.ContainsFunc(units, func(u record.Unit) bool {
 		return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
@@ -109,7 +112,7 @@ func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit
 	switch {
 	case !v.Image.IsOwn():
 		return r.compareAndDelete(ctx, n.Key, unchanged)
-	case isUsed || !v.IsDated || record.IsInFuture(v.Used, now.Now):
+	case isUsed || !v.IsDated || agreed.IsInFuture(v.Used, now.Now):
 		before := encode(v)
 		v.Used = now.Now
 		v.IsDated = true

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -39,7 +40,7 @@ func (r *Registry) Release(ctx context.Context, names []string) error {
 
 func checkHold(names []string) error {
 	if len(names) == 0 {
-		return record.Invalidf("a hold needs a unit")
+		return invalid.Errorf("a hold needs a unit")
 	}
 	return checkDesiredState(names[0], record.Inactive)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -140,9 +141,9 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	}
 	switch {
 	case u.Rollout == nil || u.Rollout.Old == u.Rollout.New:
-		return record.Invalidf("unit %s has no previous file", name)
+		return invalid.Errorf("unit %s has no previous file", name)
 	case u.Rollout.State == record.RolloutFailed:
-		return record.Invalidf("rollout of unit %s has failed, so the unit keeps its previous file", name)
+		return invalid.Errorf("rollout of unit %s has failed, so the unit keeps its previous file", name)
 	}
 	f, err := r.File(ctx, u.Rollout.Old)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -77,7 +78,7 @@ func (r *Registry) deregister(ctx context.Context, id string, cond kv.Condition,
 			return
 		}
 		m, _ := decodeMachine(id, ev.PrevNode.Value)
-		event := rosterEntry{Name: record.NameOf(m.Facts[record.NameFact], id), Registration: ev.PrevNode.CreatedIndex}.departure(id, kind, text)
+		event := rosterEntry{Name: label.MachineName(m.Facts[label.NameFact], id), Registration: ev.PrevNode.CreatedIndex}.departure(id, kind, text)
 		event.Time = at
 		if err := r.RecordEvent(ctx, event); err != nil {
 			r.log.Warn("failed to record an event", "event", event.Text, "err", err)
@@ -147,9 +148,9 @@ func machineEvents(id string, before, now rosterEntry, version uint64, wasDelete
 		up.ID = fmt.Sprint("up ", id, " ", now.Registration)
 		all = append(all, up)
 	}
-	if now.State != before.State && (before.State != "" || now.State != record.StateOpen) {
+	if now.State != before.State && (before.State != "" || now.State != record.FormatMachineState(schedule.Open)) {
 		changed := now.event(id, record.EventMachineState, "is "+now.State)
-		if now.State == record.StateOpen {
+		if now.State == record.FormatMachineState(schedule.Open) {
 			changed.Text = now.Name + " takes units again"
 		}
 		changed.ID = fmt.Sprint(now.State, " ", id, " ", version)
@@ -197,5 +198,5 @@ func (r *Registry) children(ctx context.Context, dir string) (map[string]kv.Node
 // MachineName is like [record.Names.Of], but reads only one key. Without the store, it returns the abbreviated ID.
 func (r *Registry) MachineName(ctx context.Context, id string) string {
 	ev, _ := r.read(ctx, r.keys.machineName(id), false)
-	return record.NameOf(ev.Node.Value, id)
+	return label.MachineName(ev.Node.Value, id)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -30,11 +31,11 @@ func (r *Registry) SetSecret(ctx context.Context, name string, value []byte) err
 		return err
 	}
 	if len(value) == 0 || len(value) > record.MaxSecretBytes {
-		return record.Invalidf("secret %s must have 1 to %d bytes", name, record.MaxSecretBytes)
+		return invalid.Errorf("secret %s must have 1 to %d bytes", name, record.MaxSecretBytes)
 	}
 	if name == LoginSecret {
 		if err := checkLogin(value); err != nil {
-			return record.Invalidf("secret %s %w. Make it with: podman login --authfile FILE REGISTRY", name, err)
+			return invalid.Errorf("secret %s %w. Make it with: podman login --authfile FILE REGISTRY", name, err)
 		}
 	}
 	_, err = r.set(ctx, r.keys.key(secretsDir, name), base64.StdEncoding.EncodeToString(aead.Seal(nil, nil, value, nil)), 0)
@@ -49,7 +50,7 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 	}
 	ev, err := r.read(ctx, r.keys.key(secretsDir, name), false)
 	if errors.Is(err, kv.ErrKeyNotFound) {
-		return nil, record.Invalidf("secret %s does not exist: create it with fleetctl secret set", name)
+		return nil, invalid.Errorf("secret %s does not exist: create it with fleetctl secret set", name)
 	}
 	if err != nil {
 		return nil, err
@@ -59,7 +60,7 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 		value, err = aead.Open(nil, nil, value, nil)
 	}
 	if err != nil {
-		return nil, record.Invalidf("secret %s is damaged, or was encrypted with another key: %w", name, err)
+		return nil, invalid.Errorf("secret %s is damaged, or was encrypted with another key: %w", name, err)
 	}
 	return value, nil
 }
@@ -142,9 +143,9 @@ func (r *Registry) RemoveSecret(ctx context.Context, name string) error {
 	}
 	switch i := slices.IndexFunc(all, func(s record.SecretUse) bool { return s.Name == name }); {
 	case i < 0:
-		return record.Invalidf("secret %s does not exist", name)
+		return invalid.Errorf("secret %s does not exist", name)
 	case len(all[i].Units) > 0:
-		return record.Invalidf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
+		return invalid.Errorf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
 	}
 	return r.delete(ctx, r.keys.key(secretsDir, name), kv.DeleteOptions{})
 }
@@ -173,7 +174,7 @@ func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
 		return nil, &record.InvalidError{err}
 	}
 	if !r.hasSecretKey() {
-		return nil, record.Invalidf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
+		return nil, invalid.Errorf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
 	}
 	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet secret "+name, 32)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -42,9 +43,11 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *layout.Layout, m reco
 	if err := r.switchGroup(ctx, l, m); err != nil {
 		return err
 	}
-	for _, name := range missing {
-		v, _ := record.VersionOf(m.Group.Undo.Units, name)
-		if record.ApplicationOf(name, l.OwnApplication) == v.Application {
+	for _, v := range m.Group.Undo.Units {
+		if !slices.Contains(missing, v.Unit) {
+			continue
+		}
+		if record.ApplicationOf(v.Unit, l.OwnApplication) == v.Application {
 			v.Application = "" // the instance inherits it
 		}
 		err = errors.Join(err, r.recreate(ctx, v))
@@ -72,7 +75,7 @@ func hasSeen(m record.GroupMove, run record.JobRun) bool {
 	if m.Undo.Runs != nil {
 		return slices.Contains(m.Undo.Runs, run.ID())
 	}
-	return !run.Started.IsZero() && run.Started.Before(m.Time.Add(-record.MaxClockOffset))
+	return !run.Started.IsZero() && run.Started.Before(m.Time.Add(-agreed.MaxOffset))
 }
 
 // forgetRuns deletes the runs of other files that the restored data has not seen. Otherwise a migration with Once=yes

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -182,13 +183,13 @@ func checkDesiredState(name string, desired record.State) error {
 		return &record.InvalidError{Err: err}
 	}
 	if strings.HasPrefix(name, "_") {
-		return record.Invalidf("unit name cannot start in %q", "_")
+		return invalid.Errorf("unit name cannot start in %q", "_")
 	}
 	if _, err := record.ParseState(string(desired)); err != nil {
 		return err
 	}
 	if desired != record.Inactive && unit.Name(name).IsTemplate() {
-		return record.Invalidf("cannot activate template %q", name)
+		return invalid.Errorf("cannot activate template %q", name)
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -89,7 +90,7 @@ func (l *UnitLease) claim(ctx context.Context) error {
 	}
 	var v unitLeaseValue
 	if json.Unmarshal([]byte(ev.Node.Value), &v) != nil || v.Machine != l.machine.ID || v.Identity != l.machine.Identity {
-		return &LeaseHeldError{record.NameOf(v.Name, v.Machine), v.Machine}
+		return &LeaseHeldError{label.MachineName(v.Name, v.Machine), v.Machine}
 	}
 	_, err = l.r.swapFor(ctx, l.key, l.value(), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, life)
 	return err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -111,7 +112,7 @@ func (r *Registry) publishState(ctx context.Context, s record.UnitState, life li
 		return err
 	}
 	if s.State.Hash.IsZero() {
-		return record.Invalidf("state of unit %s has no unit hash", s.Unit)
+		return invalid.Errorf("state of unit %s has no unit hash", s.Unit)
 	}
 	_, err := r.setFor(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), life)
 	return about("state of unit "+s.Unit, err)

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -128,7 +129,7 @@ func (r *Registry) hasLeftForgottenData(ctx context.Context, l *layout.Layout, u
 // machine is down, or if the unit has this volume on another machine. A retry is safe.
 func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user record.VolumeUser) error {
 	if name == "" || user.Source == "" || unit.CheckName(user.Unit) != nil {
-		return record.Invalidf("to record a volume, set its name, and the unit and the source of its user")
+		return invalid.Errorf("to record a volume, set its name, and the unit and the source of its user")
 	}
 	c, err := r.snapshot(ctx)
 	if err != nil {
@@ -137,7 +138,7 @@ func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user r
 	records := c.Volumes()
 	for _, v := range records {
 		if v.Name == name && v.Machine != machine && !v.Forgotten && v.UsedBy(user.Unit) {
-			return record.Invalidf("%s has its volume %s on %s", user.Unit, name, v.Where())
+			return invalid.Errorf("%s has its volume %s on %s", user.Unit, name, v.Where())
 		}
 	}
 	u := record.Unit{Name: user.Unit, DesiredState: record.Launched}
@@ -155,7 +156,7 @@ func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user r
 // no such record, or if the machine is up and has a unit that writes the volume.
 func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error {
 	if name == "" || machine == "" {
-		return record.Invalidf("to forget a volume, set its name and its machineID")
+		return invalid.Errorf("to forget a volume, set its name and its machineID")
 	}
 	l, err := r.Layout(ctx)
 	if err != nil {
@@ -173,7 +174,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 			continue
 		}
 		if _, up := l.Machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != record.Inactive) {
-			return record.Invalidf("volume %s is in use: unload or destroy %s first", name, m.Name)
+			return invalid.Errorf("volume %s is in use: unload or destroy %s first", name, m.Name)
 		}
 		if m.Pinned == machine {
 			pinned = append(pinned, m.Name)
@@ -185,7 +186,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 	_, err = r.updateVolume(ctx, name, func(copies []record.Volume) ([]record.Volume, error) {
 		i := slices.IndexFunc(copies, func(c record.Volume) bool { return c.Machine == machine })
 		if i < 0 {
-			return nil, record.Invalidf("machine %s has no volume %s", l.MachineName(machine), name)
+			return nil, invalid.Errorf("machine %s has no volume %s", l.MachineName(machine), name)
 		}
 		for _, unit := range pinned {
 			if err := r.delete(ctx, r.keys.pin(unit), kv.DeleteOptions{}); err != nil {

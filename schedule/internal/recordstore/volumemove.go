@@ -8,7 +8,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -50,7 +52,7 @@ func (r *Registry) CurrentMove(ctx context.Context, m record.Move) (record.Move,
 		return m, err
 	}
 	if i := slices.IndexFunc(all, func(o record.Move) bool {
-		return o.Key() == m.Key() && o.Batch == m.Batch && o.Phase == m.Phase && o.To == m.To
+		return procedure.MoveKey(o) == procedure.MoveKey(m) && o.Batch == m.Batch && o.Phase == m.Phase && o.To == m.To
 	}); i >= 0 {
 		return all[i], nil
 	}
@@ -63,7 +65,7 @@ func (r *Registry) RecordSpareCopy(ctx context.Context, name, machine string) er
 	_, err := r.updateVolume(ctx, name, func(copies []record.Volume) ([]record.Volume, error) {
 		copies, i := withSpare(copies, name, machine)
 		if !copies[i].Forgotten {
-			return nil, record.Invalidf("the target has its own data")
+			return nil, invalid.Errorf("the target has its own data")
 		}
 		return copies, nil
 	})
@@ -74,7 +76,7 @@ func (r *Registry) RecordSpareCopy(ctx context.Context, name, machine string) er
 // on its source. Repeat it after an error.
 func (r *Registry) SwitchVolumes(ctx context.Context, m record.Move) error {
 	if m.Phase != record.MoveStarting {
-		return record.Invalidf("the move is %s", m.Phase)
+		return invalid.Errorf("the move is %s", m.Phase)
 	}
 	l, err := r.Layout(ctx)
 	switch {

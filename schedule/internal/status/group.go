@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
@@ -129,7 +130,7 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Finding) 
 	if all == nil && current+1 < g.Copies {
 		if others := slices.DeleteFunc(l.RankTargets(g), func(id string) bool { return g.Holder(id) != nil }); why == "" && len(others) > 0 {
 			_, err := l.CheckHolder(g, others[0])
-			why = cmp.Or(err, record.Invalidf("a machine is about to begin")).Error()
+			why = cmp.Or(err, invalid.Errorf("a machine is about to begin")).Error()
 		}
 		text := fmt.Sprintf("%s has %d of %d copies: %s", g.Subject(), current+1, g.Copies, cmp.Or(why, "no further machine is up"))
 		all = append(all, record.Finding{Code: code.CopiesMissing, Subject: volume, Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})

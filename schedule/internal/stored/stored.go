@@ -1,7 +1,11 @@
 // Package stored has the parts of a record that only the store and the layout read.
 package stored
 
-import "github.com/strakeproject/strake/schedule/unitfile"
+import (
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/unitfile"
+)
 
 // Key is the version of the key from which a record was read. A conditional write names it.
 type Key struct {
@@ -21,4 +25,15 @@ type Unit struct {
 type Overview struct {
 	Layout any // a *layout.Layout, whose package imports the records
 	Causes int // the first Notices are about data, and may explain why units are down
+}
+
+// PlainImageName returns one form for all spellings of the name of a loaded image. The key of its record depends on it.
+func PlainImageName(name string) string {
+	name = strings.TrimPrefix(name, "localhost/")
+	name = strings.TrimPrefix(name, "docker.io/")
+	name = strings.TrimPrefix(name, "library/")
+	if !strings.Contains(name[strings.LastIndex(name, "/")+1:], ":") {
+		name += ":latest"
+	}
+	return name
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -23,7 +24,7 @@ func Check(id string, before, after record.VolumeGroup) error {
 	known := groupFaults(before, id)
 	for _, fault := range slices.Concat(groupFaults(after, id), changeFaults(before, after)) {
 		if !slices.Contains(known, fault) {
-			return record.Invalidf("volume group %s: %s", id, fault)
+			return invalid.Errorf("volume group %s: %s", id, fault)
 		}
 	}
 	return nil

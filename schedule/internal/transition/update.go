@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -141,7 +142,7 @@ func UpdateBegan(g *record.VolumeGroup, units []record.Unit, point record.KeptDa
 	update := &record.Update{Before: g.Version, Expires: point.Time.Add(PointLife), Runs: []string{}}
 	for _, u := range units {
 		if g.Affects(u) {
-			update.Runs = append(update.Runs, u.EndedRuns()...)
+			update.Runs = append(update.Runs, EndedRuns(u)...)
 		}
 		if !g.Affects(u) || u.DesiredState == record.Inactive {
 			continue
@@ -244,12 +245,12 @@ func NeedsTime(g record.VolumeGroup, now time.Time) bool {
 
 // needsDate is also true if the clocks have gone back since they have dated a point.
 func needsDate(u record.Update, now time.Time) bool {
-	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*record.MaxClockOffset
+	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*agreed.MaxOffset
 }
 
 // PointsAged begins the life of each new point, and drops the points whose life is over. The stamp of the source
 // counts only if it fits the agreed time.
-func PointsAged(g *record.VolumeGroup, now record.AgreedTime) {
+func PointsAged(g *record.VolumeGroup, now agreed.Time) {
 	g.Kept = slices.Clone(g.Kept)
 	for i, k := range g.Kept {
 		if k.Update == nil || !needsDate(*k.Update, now.Now) {
@@ -257,7 +258,7 @@ func PointsAged(g *record.VolumeGroup, now record.AgreedTime) {
 		}
 		dated := *k.Update
 		dated.IsDated = true
-		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > record.MaxClockOffset {
+		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > agreed.MaxOffset {
 			dated.Expires = end
 		}
 		g.Kept[i].Update = &dated
@@ -273,4 +274,14 @@ func PoolFilled(g *record.VolumeGroup, machine string) {
 
 func dropPoints(g *record.VolumeGroup, goes func(record.KeptData) bool) {
 	g.Kept = slices.DeleteFunc(slices.Clone(g.Kept), func(k record.KeptData) bool { return k.Update != nil && goes(k) })
+}
+
+// EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
+func EndedRuns(u record.Unit) (ids []string) {
+	for _, run := range u.Runs {
+		if !run.IsOpen() && !run.Started.IsZero() {
+			ids = append(ids, run.ID())
+		}
+	}
+	return ids
 }

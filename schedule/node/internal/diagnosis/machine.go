@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -152,7 +153,7 @@ func (s Status) clockProblems() (all []record.Finding) {
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
 	for _, m := range known {
 		median := known[len(known)/2]
-		if (m.ClockOffset - median.ClockOffset).Abs() > record.MaxClockOffset {
+		if (m.ClockOffset - median.ClockOffset).Abs() > agreed.MaxOffset {
 			text := fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime))
 			advice := "Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true"
 			all = append(all, machineProblem(code.ClockWrong, m.Name, text, advice))

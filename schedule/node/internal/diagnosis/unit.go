@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -40,7 +41,7 @@ func (s Status) publicPortWarnings() (all []record.Finding) {
 
 // storeAccessWarnings names the units that have the store only because their files are older than Store=.
 func (s Status) storeAccessWarnings() (all []record.Finding) {
-	isOpen := slices.ContainsFunc(s.Fleet.Machines, func(m record.Machine) bool { return m.Facts[record.OpenStoreFact] != "" })
+	isOpen := slices.ContainsFunc(s.Fleet.Machines, func(m record.Machine) bool { return m.Facts[label.OpenStoreFact] != "" })
 	for _, u := range s.Fleet.Units {
 		if isOpen && u.Options.Store == unit.StoreUnstated && u.DesiredState != record.Inactive {
 			all = append(all, record.Finding{
