@@ -52,8 +52,8 @@ type Config struct {
 	Journal JournalSource
 	// Images pulls the images for AutoUpdate=registry. Default: no such updates.
 	Images ImageSource
-	// Visits lets a rollout fail that breaks a site with Host=. The leader then sends requests to the backends of
-	// such sites. Package node sets it. Default: a trial looks only at units.
+	// Visits is opaque. Package node sets it, so that a rollout fails if it breaks a site with Host=. The leader then
+	// sends requests to the backends of such sites. Default: a trial looks only at units.
 	Visits sitecheck.VisitSource
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger

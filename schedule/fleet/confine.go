@@ -2,32 +2,24 @@
 
 package fleet
 
-import "github.com/strakeproject/strake/unit"
-
-// Confinement sets the units of a machine apart, so that a firewall can tell their connections. The zero value
-// changes nothing.
-type Confinement struct {
-	// Slice is that of [systemd.Runner.SetSlice], and also gets the commands of HealthCheck=. It needs the default Runner.
-	Slice string
-	// BuildBridge is the Bridge of the options of a build.
-	BuildBridge string
-	// Barrier is that of [agent.Config].
-	Barrier func(unit.Unit) string
-}
+import (
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/unit"
+)
 
 // Confine must be called before Run and RunAlone have loaded a unit.
-func (f *Fleet) Confine(c Confinement) {
+func (f plumbing) Confine(c nodeparts.Confinement) {
 	if f.services != nil {
 		f.services.SetSlice(c.Slice)
 	}
 	f.confined.Store(&c)
 }
 
-func (f *Fleet) confinement() Confinement {
+func (f *Fleet) confinement() nodeparts.Confinement {
 	if c := f.confined.Load(); c != nil {
 		return *c
 	}
-	return Confinement{}
+	return nodeparts.Confinement{}
 }
 
 func (f *Fleet) barrier(u unit.Unit) string {

@@ -26,7 +26,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -49,11 +48,11 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/session"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -81,12 +80,8 @@ type Config struct {
 	// SecretsDir gets the secrets of the loaded units, see [agent.Config]. Default: a directory in
 	// Systemd.Dir, and none for another Runner.
 	SecretsDir string
-	// StateFile keeps the units for a boot without a quorum, see [agent.Config]. Default: none.
-	StateFile string
 	// TTL is the time without a heartbeat after which the units move away. Default: [agent.DefaultTTL].
 	TTL time.Duration
-	// Leases is that of [agent.Config].
-	Leases kv.Leaser
 	// Interval is the pace of the engine. Default: [engine.DefaultInterval].
 	Interval time.Duration
 	// Heal restarts failing services, and then moves them, see [agent.Config]. Default: off.
@@ -107,21 +102,8 @@ type Config struct {
 	// BuildStore keeps what each image was built from. With it and ShareImages, this machine builds images.
 	// Default: each machine builds the images of its units at their start.
 	BuildStore kv.Store
-	// Pool keeps the volumes of units with Copies=. Call [Fleet.RunPool], too. Default: such units fail to load.
-	Pool *PoolConfig
-	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.
-	Facts       func(context.Context) map[string]string
-	Conditions  func(context.Context) record.Conditions
-	Connections func(ctx context.Context, port uint16) (int, error)
-	// PrivateConnections and AwaitLastInstance are those of [agent.Config].
-	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
-	AwaitLastInstance  func(ctx context.Context, name string, routes []unit.Route) error
-	// Visits is that of [engine.Config].
-	Visits sitecheck.VisitSource
-	// Findings is that of [api.ServerConfig].
-	Findings api.FindingSource
-	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
-	Outdated api.OutdatedSource
+	// Node is opaque. Package node sets it. Default: units with Copies= fail to load, and a boot needs a quorum.
+	Node nodeparts.Config
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -138,6 +120,8 @@ func ThisMachine() (record.Machine, error) { return hostinfo.Read() }
 
 // Fleet has the parts of fleet on one machine. Its methods are safe for concurrent use.
 type Fleet struct {
+	door
+
 	cfg      Config
 	agent    *agent.Agent
 	engine   *engine.Engine
@@ -149,16 +133,21 @@ type Fleet struct {
 	containers unit.Containers // Config.Runner, or nil if it runs no containers
 	podman     *quadlet.Runner // Config.Runner, or nil if it has another type
 
-	pool          *pool.Pool // nil without Config.Pool, as is keeper
+	pool          *pool.Pool // nil without Config.Node.Pool, as is keeper
 	keeper        *copies.Keeper
 	poolErr       atomic.Pointer[error]
 	poolIsDeleted atomic.Bool
 
 	commands commandCounts
-	confined atomic.Pointer[Confinement] // nil before Confine
+	confined atomic.Pointer[nodeparts.Confinement] // nil before Confine
 
 	jobsDir, timersDir string // empty with the caller's Runner
 }
+
+type door = friend.Door[plumbing]
+
+// plumbing has the methods that only package node calls.
+type plumbing struct{ *Fleet }
 
 // Open creates the parts. It starts none of them, and does not use the store.
 func Open(ctx context.Context, cfg Config) (*Fleet, error) {
@@ -167,6 +156,7 @@ func Open(ctx context.Context, cfg Config) (*Fleet, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Fleet{cfg: cfg}
+	f.door = friend.NewDoor(plumbing{f})
 	if err := f.open(ctx); err != nil {
 		f.Close()
 		return nil, err
@@ -203,7 +193,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool
-	if cfg.Pool != nil {
+	if cfg.Node.Pool != nil {
 		if err := f.openPool(ctx, transport); err != nil {
 			return err
 		}
@@ -219,16 +209,16 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
-		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
-		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections, Leases: cfg.Leases,
-		AwaitLastInstance: cfg.AwaitLastInstance,
+		StateFile: cfg.Node.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Node.Facts, Connections: cfg.Node.Connections,
+		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.Node.PrivateConnections, Leases: cfg.Node.Leases,
+		AwaitLastInstance: cfg.Node.AwaitLastInstance,
 		Barrier:           f.barrier,
 		CheckSlice:        func() string { return f.confinement().Slice },
 	})
 	if err != nil {
 		return err
 	}
-	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Visits: cfg.Visits, Logger: log}); err != nil {
+	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Visits: cfg.Node.Visits, Logger: log}); err != nil {
 		return err
 	}
 	metrics := prometheus.NewRegistry()
@@ -240,7 +230,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f,
-		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Executor: executor{f}, Logger: log,
+		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Node.Findings, Executor: executor{f}, Logger: log,
 		Backend: backend.Sources{
 			Images:   puller{f},
 			Builder:  f.newBuilder(),
@@ -314,7 +304,7 @@ func (f *Fleet) Joined() <-chan struct{} {
 func (f *Fleet) Stalled() error { return f.agent.Stalled() }
 
 // LastOutdated is [agent.Agent.LastOutdated]. With Config.DisableAgent, it is zero.
-func (f *Fleet) LastOutdated() time.Time {
+func (f plumbing) LastOutdated() time.Time {
 	if f.cfg.DisableAgent {
 		return time.Time{}
 	}
@@ -323,8 +313,8 @@ func (f *Fleet) LastOutdated() time.Time {
 
 func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
 	found := map[string]string{}
-	if f.cfg.Outdated != nil {
-		others, err := f.cfg.Outdated.Outdated(ctx)
+	if f.cfg.Node.Outdated != nil {
+		others, err := f.cfg.Node.Outdated.Outdated(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -332,7 +322,7 @@ func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
 	}
 	own := outdated.Await(ctx, func() string {
 		asked := time.Now()
-		if f.LastOutdated().Before(asked) {
+		if friend.Of(f).LastOutdated().Before(asked) {
 			return ""
 		}
 		return outdated.Behind
@@ -356,7 +346,7 @@ func (f *Fleet) Err() (err error) {
 }
 
 // Conditions is [agent.Agent.Conditions].
-func (f *Fleet) Conditions(ctx context.Context) record.Conditions { return f.agent.Conditions(ctx) }
+func (f plumbing) Conditions(ctx context.Context) record.Conditions { return f.agent.Conditions(ctx) }
 
 func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	all := record.Conditions{}
@@ -368,8 +358,8 @@ func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	if f.poolIsDeleted.Load() {
 		all[record.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"
 	}
-	if f.cfg.Conditions != nil {
-		maps.Copy(all, f.cfg.Conditions(ctx))
+	if f.cfg.Node.Conditions != nil {
+		maps.Copy(all, f.cfg.Node.Conditions(ctx))
 	}
 	return all
 }
@@ -397,7 +387,7 @@ func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg
 
 // Forwards yields the private addresses of the running containers, and again after each change. With another Runner than
 // a [quadlet.Runner] it yields nothing.
-func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
+func (f plumbing) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
 	if f.podman != nil {
 		return friend.Of(f.podman).Forwards(ctx)
 	}
@@ -405,27 +395,27 @@ func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
 }
 
 // RunAlone is [agent.Agent.RunAlone].
-func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
+func (f plumbing) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
 
 // Resume is [agent.Agent.Resume].
-func (f *Fleet) Resume(ctx context.Context) { f.agent.Resume(ctx) }
+func (f plumbing) Resume(ctx context.Context) { f.agent.Resume(ctx) }
 
 // SetTimers replaces Config.TTL and Config.Interval. No unit restarts or moves for that.
-func (f *Fleet) SetTimers(ttl, interval time.Duration) {
+func (f plumbing) SetTimers(ttl, interval time.Duration) {
 	f.agent.SetTTL(ttl)
 	f.engine.SetInterval(interval)
 }
 
 // WaitingAlone is [agent.Agent.WaitingAlone].
-func (f *Fleet) WaitingAlone() []record.Finding { return f.agent.WaitingAlone() }
+func (f plumbing) WaitingAlone() []record.Finding { return f.agent.WaitingAlone() }
 
 // ActiveUnits is [agent.Agent.ActiveUnits].
-func (f *Fleet) ActiveUnits(ctx context.Context) ([]record.Unit, error) {
+func (f plumbing) ActiveUnits(ctx context.Context) ([]record.Unit, error) {
 	return f.agent.ActiveUnits(ctx)
 }
 
 // Withdraw is [agent.Agent.Withdraw].
-func (f *Fleet) Withdraw(on bool) { f.agent.Withdraw(on) }
+func (f plumbing) Withdraw(on bool) { f.agent.Withdraw(on) }
 
 // PreparePowerOff is [agent.Agent.PreparePowerOff]. The engine and the API keep running.
 func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.PreparePowerOff(ctx) }
@@ -436,7 +426,7 @@ func (f *Fleet) StopUnits(ctx context.Context) error { return f.agent.Shutdown(c
 
 // RemoveContainers removes the containers that Compose services have kept, see [unit.Containers]. Call it
 // after StopUnits if the machine leaves for ever.
-func (f *Fleet) RemoveContainers(ctx context.Context) error {
+func (f plumbing) RemoveContainers(ctx context.Context) error {
 	if f.containers == nil {
 		return nil
 	}

@@ -5,7 +5,6 @@ package fleet
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"net/http"
 	"path/filepath"
@@ -25,18 +24,6 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// PoolConfig turns on the options Copies= and Failover=. It needs root, the default Runner and Config.MoveVolumes.
-// All fields but Interval are required.
-type PoolConfig struct {
-	// Dir is the pool. Unless it is on btrfs, the Fleet mounts the image Dir.img there. CacheDir is for backups.
-	Dir, CacheDir string
-	// Interval is the time between two copies of data that changes. Default: 30 s.
-	Interval time.Duration
-	// WriteStore writes a backup of the store. StoreVersion returns its v2 index and its v3 revision.
-	WriteStore   func(context.Context, io.Writer) error
-	StoreVersion func(context.Context) (index uint64, revision int64, _ error)
-}
-
 // growInterval is the time between two looks at the free space of the pool.
 const growInterval = 5 * time.Second
 
@@ -45,13 +32,13 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 	if f.podman == nil || !cfg.MoveVolumes {
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
-	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
-	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
+	f.pool = &pool.Pool{Dir: cfg.Node.Pool.Dir}
+	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Node.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
 	f.keeper = copies.New(copies.Config{
 		Registry: cfg.records(), Machine: cfg.Machine, Runner: f.podman, Disk: disk,
-		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
+		Transport: transport, Answers: answers, Interval: cfg.Node.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
-			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")
+			r.CacheDir = filepath.Join(cfg.Node.Pool.CacheDir, "restic")
 			r.ClocksAgree = func(ctx context.Context) bool {
 				now, err := cfg.records().AgreedTime(ctx)
 				return err == nil && now.IsUnanimous
@@ -59,10 +46,10 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 			return r
 		},
 	})
-	f.cfg.Facts = func(ctx context.Context) map[string]string {
+	f.cfg.Node.Facts = func(ctx context.Context) map[string]string {
 		facts := maps.Collect(maps.All(cfg.Machine.Facts))
-		if cfg.Facts != nil {
-			facts = maps.Collect(maps.All(cfg.Facts(ctx)))
+		if cfg.Node.Facts != nil {
+			facts = maps.Collect(maps.All(cfg.Node.Facts(ctx)))
 		}
 		var missing pool.MissingError
 		if errors.As(f.pool.Check(), &missing) {
@@ -92,9 +79,9 @@ func answers(ctx context.Context, endpoint string) bool {
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// RunPool keeps the copies and backups of Config.Pool until ctx ends. It resizes the pool at once, and begins all
+// RunPool keeps the copies and backups of Config.Node.Pool until ctx ends. It resizes the pool at once, and begins all
 // other work when ready returns nil.
-func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
+func (f plumbing) RunPool(ctx context.Context, ready func() error) {
 	var growing sync.WaitGroup
 	defer growing.Wait()
 	growing.Go(func() {
@@ -111,14 +98,14 @@ func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
 			}
 		}
 	})
-	store := copies.Store{Dir: filepath.Join(f.cfg.Pool.CacheDir, "store"), Write: f.cfg.Pool.WriteStore, Version: f.cfg.Pool.StoreVersion}
+	store := copies.Store{Dir: filepath.Join(f.cfg.Node.Pool.CacheDir, "store"), Write: f.cfg.Node.Pool.WriteStore, Version: f.cfg.Node.Pool.StoreVersion}
 	if wait.Until(ctx, ready) == nil {
 		_ = wait.Until(ctx, func() error { return f.keeper.Run(ctx, store) }) // the agent logs an outage of the store
 	}
 }
 
 // PoolErr returns an error while the pool is nearly full, and cannot grow.
-func (f *Fleet) PoolErr() error {
+func (f plumbing) PoolErr() error {
 	if err := f.poolErr.Load(); err != nil {
 		return *err
 	}

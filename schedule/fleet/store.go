@@ -11,7 +11,7 @@ import (
 
 // CheckStoreAccess returns an error if a control group belongs to a container that may not use the store, see
 // [unit.StoreAccess]. With another Runner than that of package quadlet, it refuses all containers.
-func (f *Fleet) CheckStoreAccess(ctx context.Context, cgroup string) error {
+func (f plumbing) CheckStoreAccess(ctx context.Context, cgroup string) error {
 	if f.podman != nil {
 		return friend.Of(f.podman).CheckStoreAccess(ctx, cgroup)
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -34,6 +35,8 @@ import (
 // Step 4 also repeats without a change, because HAProxy may start at any time. A hold begins before these steps,
 // and ends after them.
 type Proxy struct {
+	door
+
 	cfg     ProxyConfig // immutable
 	master  *master
 	selinux string // the mount point of selinuxfs
@@ -44,6 +47,11 @@ type Proxy struct {
 	routes *Routes     // guarded by mu; nil before the first Set; the value is immutable
 	status ProxyStatus // guarded by mu
 }
+
+type door = friend.Door[plumbing]
+
+// plumbing has the methods that only package node calls.
+type plumbing struct{ *Proxy }
 
 // ProxyConfig configures a [Proxy].
 type ProxyConfig struct {
@@ -126,7 +134,9 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	if cfg.User == "" && os.Geteuid() == 0 {
 		cfg.User = "haproxy"
 	}
-	return &Proxy{cfg: cfg, master: newMaster(cfg.Dir), selinux: "/sys/fs/selinux", changed: make(chan struct{}, 1)}
+	p := &Proxy{cfg: cfg, master: newMaster(cfg.Dir), selinux: "/sys/fs/selinux", changed: make(chan struct{}, 1)}
+	p.door = friend.NewDoor(plumbing{p})
+	return p
 }
 
 // Command returns the command line of HAProxy, for a service with Type=notify. It fails until a [Proxy]

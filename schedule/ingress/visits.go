@@ -25,7 +25,7 @@ import (
 //
 // Each request counts once, also across reloads. After an error, the result lacks the current worker, and the next
 // call makes up for that.
-func (p *Proxy) TakeVisits(ctx context.Context) (map[string]sitecheck.Visits, error) {
+func (p plumbing) TakeVisits(ctx context.Context) (map[string]sitecheck.Visits, error) {
 	return p.master.meter.take(ctx)
 }
 

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
@@ -31,7 +32,7 @@ func countsOf(v sitecheck.Visits) string {
 func (m *machine) awaitVisits(site string, sum *sitecheck.Visits, counts sitecheck.Visits) {
 	m.t.Helper()
 	eventually(m.t, func() error {
-		taken, err := m.TakeVisits(m.t.Context())
+		taken, err := friend.Of(m.Proxy).TakeVisits(m.t.Context())
 		check(m.t, err)
 		*sum = sum.Add(taken[site])
 		if sum.Requests > counts.Requests {
@@ -143,7 +144,7 @@ func TestAProbeOfTheWayReachesNoSiteAndIsNoVisit(t *testing.T) {
 			t.Errorf("%s: got %+v, want the fault %q", site, got, fault)
 		}
 	}
-	if taken, err := m.TakeVisits(t.Context()); err != nil || len(taken) > 0 {
+	if taken, err := friend.Of(m.Proxy).TakeVisits(t.Context()); err != nil || len(taken) > 0 {
 		t.Errorf("got the visits %v, %v, want none", taken, err)
 	}
 }

@@ -15,11 +15,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -219,17 +220,17 @@ func (n *Node) repositoryWarnings() []record.Finding {
 	return []record.Finding{diagnosis.MachineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
-func (n *Node) poolConfig() *fleet.PoolConfig {
+func (n *Node) poolConfig() *nodeparts.Pool {
 	if !n.cfg.hasPool() {
 		return nil
 	}
-	return &fleet.PoolConfig{Dir: poolDir, CacheDir: cacheDir, Interval: n.cfg.CopyInterval, WriteStore: n.Backup, StoreVersion: n.storeVersion}
+	return &nodeparts.Pool{Dir: poolDir, CacheDir: cacheDir, Interval: n.cfg.CopyInterval, WriteStore: n.Backup, StoreVersion: n.storeVersion}
 }
 
 func (c *Config) hasPool() bool { return c.ownsHost() && !c.Self.Witness }
 
 func (n *Node) runPool(ctx context.Context) error {
-	n.units.RunPool(ctx, func() error {
+	friend.Of(n.units).RunPool(ctx, func() error {
 		select {
 		case <-ctx.Done():
 		case <-n.units.Joined():

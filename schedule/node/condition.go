@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/record"
@@ -38,7 +39,7 @@ func (c *Config) systemDisks() []ownDisk {
 // lookAtDisks starts a look at the disks of the system, and at those of the volumes in use.
 func (n *Node) lookAtDisks(ctx context.Context) error {
 	all := n.cfg.systemDisks()
-	active, _ := n.units.ActiveUnits(ctx) // the part "unit states" reports the error
+	active, _ := friend.Of(n.units).ActiveUnits(ctx) // the part "unit states" reports the error
 	for _, u := range active {
 		for _, v := range u.Profile.Volumes {
 			if filepath.IsAbs(v.Name) && !v.ReadOnly && !slices.Contains(all, ownDisk{path: v.Name}) {
@@ -100,7 +101,7 @@ func fillingAdvice(device uint64) string {
 		"volumes, or kept data. See: fleetctl volume list, df -h, df -i, and podman system df", size>>20)
 }
 
-// conditions is fleet.Config.Conditions.
+// conditions is nodeparts.Config.Conditions.
 func (n *Node) conditions(context.Context) record.Conditions {
 	all, _ := n.judgeDisks()
 	if reason := n.router.Trouble(); reason != "" {

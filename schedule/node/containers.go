@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/schedule/node/internal/admission"
@@ -67,8 +68,8 @@ func readSubnetFile() (overlay.SubnetEnv, error) {
 
 // forwardPrivatePorts keeps the private addresses of the containers in the kernel.
 func (n *Node) forwardPrivatePorts(ctx context.Context) error {
-	for own := range n.units.Forwards(ctx) {
-		active, err := n.units.ActiveUnits(ctx)
+	for own := range friend.Of(n.units).Forwards(ctx) {
+		active, err := friend.Of(n.units).ActiveUnits(ctx)
 		if err != nil {
 			continue // the part "unit states" reports it
 		}

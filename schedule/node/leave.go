@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -398,7 +399,7 @@ func removeUnits(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if err = f.StopUnits(ctx); err == nil {
-		err = f.RemoveContainers(ctx)
+		err = friend.Of(f).RemoveContainers(ctx)
 	}
 	f.Close()
 	if err != nil || !cfg.ownsHost() {

@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
@@ -129,7 +130,7 @@ func (n *Node) newRouter() *router.Router {
 	self.Addr = n.cfg.localAddr() // the packets of clients arrive there
 	return router.New(router.Config{
 		Self: self, Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
-		Call: n.call, Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
+		Call: n.call, Withdraw: func(on bool) { friend.Of(n.units).Withdraw(on) }, Logger: n.cfg.Logger,
 		Timeout: func() time.Duration { return n.timers().scale(2 * time.Second) },
 
 		ConnectTimeout: func() time.Duration { return n.timers().scale(500 * time.Millisecond) },
@@ -180,20 +181,26 @@ func (n *Node) openUnits(ctx context.Context) error {
 	leases, _ := n.Store().(kv.Leaser) // it is one
 	cfg := fleet.Config{
 		Registry: (*registry.Registry)(n.registry), Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
-		Interval: timers.engineInterval(), Leases: leases,
-		Heal: !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
-		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),
+		Interval: timers.engineInterval(), Heal: !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true,
+		DisableAgent: self.Witness, DisableEngine: self.Witness,
 		BuildStore: n.Store(),
-		Outdated:   outdated.Source(n.findOutdated),
+		Node: nodeparts.Config{
+			StateFile:  filepath.Join(n.cfg.Dir, assignmentFile),
+			Leases:     leases,
+			Pool:       n.poolConfig(),
+			Conditions: n.conditions,
+			Findings:   n.Client,
+			Outdated:   outdated.Source(n.findOutdated),
+		},
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(collectFindings)},
 	}
 	if n.cfg.Services {
-		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
-		cfg.Visits = visitSource{n.Client}
-		cfg.Connections = n.router.Connections
-		cfg.PrivateConnections = router.PrivateConnections
-		cfg.AwaitLastInstance = n.router.AwaitLastInstance
+		cfg.Node.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
+		cfg.Node.Visits = visitSource{n.Client}
+		cfg.Node.Connections = n.router.Connections
+		cfg.Node.PrivateConnections = router.PrivateConnections
+		cfg.Node.AwaitLastInstance = n.router.AwaitLastInstance
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()

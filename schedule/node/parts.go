@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay"
@@ -217,7 +218,7 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 func (n *Node) startResuming(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { n.units.Resume(ctx) })
+	running.Go(func() { friend.Of(n.units).Resume(ctx) })
 	return func() { cancel(); running.Wait() }
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/localclient"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/sockets"
@@ -59,7 +60,7 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 			inodes[s.Addr] = s.Inode
 		}
 	}
-	units, _ := n.units.ActiveUnits(ctx) // the part "unit states" reports the error
+	units, _ := friend.Of(n.units).ActiveUnits(ctx) // the part "unit states" reports the error
 	found := traffic.PublicDatabases(machine, units, addresses, func(at netip.AddrPort, public netip.Addr) traffic.Listener {
 		if public == self.Addr {
 			public = n.cfg.localAddr()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -100,7 +101,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	}
 	report := n.ownReport()
 	_, report.Warnings = diagnosis.Split(n.ownWarnings())
-	report.Conditions = n.units.Conditions(r.Context())
+	report.Conditions = friend.Of(n.units).Conditions(r.Context())
 	describeOS(r.Context(), &report)
 	report.Sites = n.router.Sites().Report(r.Context())
 	_ = json.NewEncoder(w).Encode(report)
@@ -111,13 +112,13 @@ func (n *Node) ownWarnings() []record.Finding {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
 	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())
-	for _, w := range n.units.WaitingAlone() {
+	for _, w := range friend.Of(n.units).WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text
 		w.Problem = false // the lost quorum is the problem
 		all = append(all, w)
 	}
-	if err := n.units.PoolErr(); err != nil {
+	if err := friend.Of(n.units).PoolErr(); err != nil {
 		text := "on " + name + ", " + err.Error()
 		all = append(all, diagnosis.MachineWarning(code.PoolFull, name, text, "Free some space on its disk, or delete files in its volumes, or kept data. See: fleetctl volume list"))
 	}
@@ -131,7 +132,7 @@ func (n *Node) ownReport() fullReport {
 		Details: diagnosis.Details{PID: os.Getpid(), Trusts: n.id.Machines(), MaxLevel: kv.MaxLevel},
 	}
 	n.mu.Unlock()
-	if last := n.units.LastOutdated(); !last.IsZero() {
+	if last := friend.Of(n.units).LastOutdated(); !last.IsZero() {
 		r.CurrentFor = new(time.Since(last))
 	}
 	r.MTU = n.probe.MTU()

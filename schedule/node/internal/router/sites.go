@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
@@ -97,7 +98,7 @@ func (r *Router) countVisits(ctx context.Context) (map[string]sitecheck.Visits, 
 	if r.https.wanted.Load() == nil {
 		return nil, nil
 	}
-	taken, err := r.https.proxy.TakeVisits(ctx)
+	taken, err := friend.Of(r.https.proxy).TakeVisits(ctx)
 	bySite := map[string]sitecheck.Visits{}
 	for name, visits := range taken {
 		bySite[unit.Frontend{Host: name}.String()] = visits // the name has the path
