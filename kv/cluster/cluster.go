@@ -42,6 +42,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
@@ -103,13 +104,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// DefaultElectionTimeout suits a local network.
-const DefaultElectionTimeout = 1250 * time.Millisecond
-
-// Scale returns a time that suits the default, grown in proportion to ElectionTimeout.
-func (c Config) Scale(d time.Duration) time.Duration {
-	return time.Duration(float64(d) * max(float64(c.ElectionTimeout)/float64(DefaultElectionTimeout), 1))
-}
+// DefaultElectionTimeout is 1.25 s, which suits a local network.
+const DefaultElectionTimeout = election.DefaultTimeout
 
 func (c Config) dataDir() string { return filepath.Join(c.Dir, "store") }
 
@@ -146,7 +142,7 @@ func (c Config) member(self trust.Machine) member.Config {
 		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
 		V3: mvcc.Config{Retention: v3Retention},
 		// Heartbeats are most of the work of an idle machine.
-		HeartbeatInterval: c.Scale(DefaultElectionTimeout) / 5, ElectionTimeout: c.Scale(DefaultElectionTimeout),
+		HeartbeatInterval: election.Scale(c.ElectionTimeout, DefaultElectionTimeout) / 5, ElectionTimeout: election.Scale(c.ElectionTimeout, DefaultElectionTimeout),
 	}
 }
 

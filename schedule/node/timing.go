@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -50,12 +50,12 @@ type Timers struct {
 
 // timers derives the values. Each field of the Config wins over the timing.
 func (c *Config) timers(timing time.Duration) Timers {
-	ownTTL := cmp.Or(c.TTL, c.cluster().Scale(DefaultTiming))
+	ownTTL := cmp.Or(c.TTL, election.Scale(c.ElectionTimeout, DefaultTiming))
 	t := Timers{
 		Timing:          timing,
 		TTL:             cmp.Or(c.TTL, max(ownTTL, timing)),
 		DeadAfter:       cmp.Or(c.DeadAfter, grow(lookout.MinDeadAfter, timing)),
-		ElectionTimeout: c.cluster().ElectionTimeoutFor(timing),
+		ElectionTimeout: election.Timeout(c.ElectionTimeout, timing),
 	}
 	if c.DeadAfter == 0 && ownTTL > DefaultTiming {
 		t.DeadAfter = t.TTL
@@ -70,12 +70,12 @@ func grow(d, timing time.Duration) time.Duration {
 
 // scale is like grow, but also respects a long election timeout of the machine.
 func (t Timers) scale(d time.Duration) time.Duration {
-	return max(grow(d, t.Timing), cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(d))
+	return max(grow(d, t.Timing), election.Scale(t.ElectionTimeout, d))
 }
 
 // reportTimeout grows only with the election timeout, because each status waits that long for a dead machine.
 func (t Timers) reportTimeout() time.Duration {
-	return cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(3 * time.Second)
+	return election.Scale(t.ElectionTimeout, 3*time.Second)
 }
 
 // engineInterval keeps the TTL of the engine shorter than the TTL of the machine.
