@@ -8,9 +8,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/groupname"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -311,7 +311,7 @@ func (j *judge) lossOf(machine string) *loss {
 
 // recoveryOf returns the best way on for a group without its source.
 func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
-	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: groupname.Of(g.Volumes)}
+	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: wording.GroupName(g.Volumes)}
 	isStale := !g.TakesSnapshots()
 	g.Fault = "supposed"
 	move, obstacle := j.layout.PlanGroupMove(g, record.MoveFailover, "")

@@ -9,7 +9,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
-	"github.com/strakeproject/strake/schedule/internal/groupname"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
@@ -36,7 +35,7 @@ func groupBackupNotices(l *layout.Layout, g record.VolumeGroup, now time.Time) [
 	return []record.Finding{{
 		Code:    code.BackupOff,
 		Subject: g.Volumes[0].Name,
-		Text:    "volume " + groupname.Of(g.Volumes) + " gets no backups",
+		Text:    "volume " + wording.GroupName(g.Volumes) + " gets no backups",
 		Advice:  advice,
 	}}
 }

@@ -1,10 +1,10 @@
-package groupname_test
+package wording_test
 
 import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/schedule/internal/groupname"
+	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -18,7 +18,7 @@ func TestANameCoversAllVolumesOfItsGroup(t *testing.T) {
 		for name := range strings.FieldsSeq(names) {
 			volumes = append(volumes, unit.Volume{Name: name})
 		}
-		if got := groupname.Of(volumes); got != want {
+		if got := wording.GroupName(volumes); got != want {
 			t.Errorf("%s: got %q, want %q", names, got, want)
 		}
 	}

@@ -1,6 +1,4 @@
-// Package groupname names a group of volumes in a message. Commands take the first volume for its whole group, but a
-// reader also needs to know that the message covers the others.
-package groupname
+package wording
 
 import (
 	"fmt"
@@ -12,8 +10,9 @@ import (
 // maxOthers is the number of further volumes that a name lists.
 const maxOthers = 4
 
-// Of returns a text such as "rows", or "rows (with pages, uploads)". A group has at least one volume.
-func Of(volumes []unit.Volume) string {
+// GroupName returns a text such as "rows", or "rows (with pages, uploads)". A group has at least one volume.
+// Commands take the first volume for its whole group, but a reader also needs to know that a message covers the others.
+func GroupName(volumes []unit.Volume) string {
 	var others []string
 	for _, v := range volumes[1:] {
 		others = append(others, v.Name)
