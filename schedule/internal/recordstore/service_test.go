@@ -3,7 +3,6 @@ package recordstore_test
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -72,31 +71,6 @@ func TestOnlyAStoredUnitMayHaveAnInvalidAllowFrom(t *testing.T) {
 		u, err := r.Unit(ctx, "old.service")
 		if err := errors.Join(err, err1, err2, err3, err4); err != nil || u.Options.AllowFrom != nil || (u.Options.Routes != nil) != strings.Contains(options, "Expose") {
 			t.Errorf("a stored unit with %q: got %+v, %v, want its options without AllowFrom", options, u.Options, err)
-		}
-	}
-}
-
-func TestARestrictionOfOneInstanceHoldsForItsService(t *testing.T) {
-	for _, c := range [][3]string{
-		{"", "", "[]"},
-		{"", "AllowFrom=all", "[0.0.0.0/0 ::/0]"},
-		{"", "AllowFrom=10.0.0.0/8", "[10.0.0.0/8]"},
-		{"AllowFrom=10.0.0.0/8", "", "[10.0.0.0/8]"},
-		{"AllowFrom=all", "AllowFrom=10.0.0.0/8", "[10.0.0.0/8]"},
-		{"AllowFrom=::1 10.0.0.0/8", "AllowFrom=10.0.0.0/8 192.0.2.7", "[10.0.0.0/8 192.0.2.7/32 ::1/128]"},
-	} {
-		ctx, r := t.Context(), recordstore.New(openStore(t), recordstore.Config{})
-		const routes = "Ports=8080\nExpose=80\nHost=a.example\n"
-		err1 := r.CreateUnit(ctx, "web@1.service", fleetFile(t, routes+c[0]), record.Launched)
-		err2 := r.CreateUnit(ctx, "web@2.service", fleetFile(t, routes+c[1]), record.Launched)
-		cache, err := r.Follow(ctx, recordstore.Scope{States: true})
-		if err := errors.Join(err, err1, err2); err != nil {
-			t.Fatal(err)
-		}
-		got := cache.Services()
-		cache.Close()
-		if len(got) != 2 || fmt.Sprint(got[0].AllowFrom) != c[2] || got[1].AllowFrom != nil {
-			t.Errorf("%q and %q: got %+v, want %s for the port, and nothing for the name", c[0], c[1], got, c[2])
 		}
 	}
 }

@@ -1,10 +1,13 @@
-package recordstore_test
+package status_test
 
 import (
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,32 +20,25 @@ var (
 // problemAfterRollback returns the problem of a unit that has its old file back, and fails its check on each machine.
 func problemAfterRollback(t *testing.T, isGlobal bool, runs map[string]record.Run) string {
 	t.Helper()
-	ctx := t.Context()
-	reg := recordstore.New(openStore(t), recordstore.Config{})
-	const name = "web.service"
+	now := time.Unix(1_800_000_000, 0)
 	options := ""
 	if isGlobal {
 		options = "[X-Fleet]\nGlobal=true\n"
 	}
-	good := parse(t, "[Service]\nExecStart=/bin/good\n"+options)
-	ok(t, reg.CreateUnit(ctx, name, good, record.Launched))
-	for machine, run := range runs {
-		_, err := reg.Join(ctx, record.Machine{ID: machine}, "1", time.Hour)
-		ok(t, err)
+	u, err := record.Unit{Name: "web.service", DesiredState: record.Launched}.WithFile(parse(t, "[Service]\nExecStart=/bin/good\n"+options))
+	ok(t, err)
+	u.Rollout = &record.Rollout{Unit: u.Name, State: record.RolloutFailed, Old: u.Hash, New: unit.Hash{1}, Changed: now}
+	var machines []record.Machine
+	var states []record.UnitState
+	for _, machine := range slices.Sorted(maps.Keys(runs)) {
+		machines = append(machines, record.Machine{ID: machine})
 		if !isGlobal {
-			ok(t, reg.Schedule(ctx, name, machine))
+			u.Machine = machine
 		}
-		state := unit.State{Name: name, Hash: good.Hash(), Load: "loaded", Active: "active", Since: time.Now()}
-		ok(t, reg.PublishState(ctx, record.UnitState{Unit: name, Machine: machine, State: state, Health: "does not answer", Run: run}, time.Hour))
+		state := unit.State{Name: u.Name, Hash: u.Hash, Load: "loaded", Active: "active", Since: now}
+		states = append(states, record.UnitState{Unit: u.Name, Machine: machine, State: state, Health: "does not answer", Run: runs[machine]})
 	}
-	ok(t, reg.RollOut(ctx, name, parse(t, "[Service]\nExecStart=/bin/bad\n"+options)))
-	u, err := reg.Unit(ctx, name)
-	ok(t, err)
-	u.Rollout.State = record.RolloutFailed
-	ok(t, reg.SetRollout(ctx, *u.Rollout))
-	o, err := reg.Overview(ctx)
-	ok(t, err)
-	return o.Units[0].Problem
+	return status.New(layout.New([]record.Unit{u}, machines, nil), states, now).Units[0].Problem
 }
 
 func TestARollbackExcusesNoUnitThatHasWorkedSince(t *testing.T) {
@@ -58,6 +54,8 @@ func TestARollbackExcusesNoUnitThatHasWorkedSince(t *testing.T) {
 		{"global, the first is busy", true, map[string]record.Run{"m1": busyRun, "m2": startingRun}, "health check failed on m1: it is busy, or hangs"},
 		{"global, the second is busy", true, map[string]record.Run{"m1": startingRun, "m2": busyRun}, "health check failed on m1"},
 	} {
-		expect(t, c.name, problemAfterRollback(t, c.isGlobal, c.runs), c.want)
+		if got := problemAfterRollback(t, c.isGlobal, c.runs); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
 	}
 }
