@@ -28,11 +28,17 @@ linters:
       # These programs are not protected from the OOM killer.
       - linters: [forbidigo]
         path: (_test\.go$|test/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/command/)
+      # Only the pure packages must do without a clock.
+      - linters: [forbidigo]
+        text: a pure package reads no clock
+        path-except: ^schedule/(record|node/internal/diagnosis|internal/(agreed|backupfault|depends|epoch|invalid|label|layout|planned|procedure|status|stored|transition|trial|wording))/
   settings:
     forbidigo:
       forbid:
         - pattern: ^exec\.Command(Context)?$
           msg: use command.New, or the program inherits the daemon's protection from the OOM killer
+        - pattern: ^time\.(Now|Since|Until)$
+          msg: a pure package reads no clock, so pass the time
     staticcheck:
       # Without quick fixes and rules on the form of names and comments.
       checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]
@@ -117,7 +123,7 @@ linters:
         # The nouns of a cluster and their rules lie below the store.
         nouns:
           list-mode: lax
-          files: ["${base-path}/schedule/record/*.go", "${base-path}/schedule/internal/{stored,layout,status}/*.go", "!$test"]
+          files: ["${base-path}/schedule/record/*.go", "${base-path}/schedule/internal/{agreed,backupfault,depends,epoch,invalid,label,layout,planned,procedure,status,stored,transition,trial,wording}/*.go", "!$test"]
           deny:
             - {pkg: github.com/strakeproject/strake/kv, desc: the store lies above}
             - {pkg: github.com/strakeproject/strake/schedule/internal/recordstore, desc: the store lies above}
@@ -126,3 +132,15 @@ linters:
             - {pkg: net$, desc: no I/O here}
             - {pkg: net/http, desc: no I/O here}
             - {pkg: syscall, desc: no I/O here}
+        # The node wires, and package diagnosis judges.
+        diagnosis:
+          list-mode: lax
+          files: ["${base-path}/schedule/node/internal/diagnosis/*.go", "!$test"]
+          deny:
+            - {pkg: github.com/strakeproject/strake/kv$, desc: the caller reads the store}
+            - {pkg: github.com/strakeproject/strake/schedule/internal/recordstore, desc: the caller reads the store}
+            - {pkg: github.com/strakeproject/strake/schedule/registry, desc: the caller reads the store}
+            - {pkg: context, desc: no I/O here}
+            - {pkg: os, desc: no I/O here}
+            - {pkg: net$, desc: no I/O here}
+            - {pkg: net/http, desc: no I/O here}
