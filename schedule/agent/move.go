@@ -65,7 +65,7 @@ func (cs *chores) sweep() {
 	}
 }
 
-// serveMoves does the tasks that moves have for this machine, see record.Move.Actor.
+// serveMoves does the tasks that moves have for this machine, see procedure.Actor.
 func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.State) {
 	for _, m := range r.moves {
 		if r.hasLeftCopies(m) {

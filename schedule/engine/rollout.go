@@ -88,7 +88,7 @@ type rollouts struct {
 	jobs    []runningJob           // of this iteration
 	moves   []record.Move          // of this iteration
 	busy    map[string]int         // units with a move or a rollout under way, by groupOf
-	watches map[string]*phaseWatch // by Move.Key
+	watches map[string]*phaseWatch // by procedure.MoveKey
 	sites   siteTrials
 	next    time.Time // of the next iteration if nothing changes; zero if there is none
 }

@@ -19,7 +19,7 @@ import (
 type Fallback struct {
 	// File keeps the healthy units of the other machines. Serve writes it when they change.
 	File string
-	// Machine has the ID and the PublicIP of this machine, and the record.OverlayFact if its tunnel is up.
+	// Machine has the ID and the PublicIP of this machine, and the label.OverlayFact if its tunnel is up.
 	Machine record.Machine
 	// Units returns the units that are active on this machine. Required.
 	Units func(context.Context) ([]record.Unit, error)

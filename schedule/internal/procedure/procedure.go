@@ -40,7 +40,7 @@ func KindOf(m record.Move) Kind {
 	return Plain
 }
 
-// Task is the work of record.Move.Actor. In the phase "preparing", the target also gets the images of the units.
+// Task is the work of the Actor. In the phase "preparing", the target also gets the images of the units.
 type Task int
 
 // The tasks. The source does StopSource, and the target all others.
