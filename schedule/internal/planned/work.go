@@ -117,7 +117,8 @@ func (w Work) HoldsRequests(unit string) bool {
 // IsTimed reports whether each write of the work's record carries its time. Only such work can excuse a problem.
 func (w Work) IsTimed() bool {
 	answersFault := w.Cause == record.MoveHeal || record.Move{Cause: w.Cause}.IsRecovery()
-	return !answersFault && (w.stage == requested || w.stage >= stopped)
+	hasTimedStage := w.stage == requested || w.stage >= stopped
+	return hasTimedStage && !answersFault
 }
 
 // stopPatience is the time for which planned work may wait for a stop, apart from the unit's DrainTimeout.
