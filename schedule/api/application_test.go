@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -43,5 +44,12 @@ func TestAClientGivesAnInstanceTheApplicationOfItsTemplate(t *testing.T) {
 	}
 	if got := api.ApplicationUnits(list, "shop"); len(got) != 1 || got[0].Name != "web@1.service" {
 		t.Errorf("the units of shop: got %v, want only web@1.service", got)
+	}
+
+	if _, err := store.Set(ctx, recordstore.DefaultPrefix+"job/web@.service/object", "damaged", kv.SetOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Unit(ctx, "web@1.service"); err != nil {
+		t.Errorf("the instance of an unreadable template: %v", err)
 	}
 }

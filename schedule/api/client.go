@@ -212,7 +212,10 @@ func (c *Client) Unit(ctx context.Context, name string) (Unit, error) {
 		template, err = get[Unit](ctx, c, unitPath(other), nil)
 		return template.OwnApplication
 	})
-	if errors.Is(err, recordstore.ErrUnitNotFound) { // an instance needs no template
+	// An instance needs no template. Units, too, leaves out one that the server cannot read.
+	refusal, _ := errors.AsType[*Error](err)
+	isUnreadable := refusal != nil && refusal.Code == http.StatusInternalServerError
+	if isUnreadable || errors.Is(err, recordstore.ErrUnitNotFound) {
 		return u, nil
 	}
 	return u, err
