@@ -36,7 +36,6 @@ import (
 	"log/slog"
 	"maps"
 	"net"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -44,8 +43,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -62,63 +62,22 @@ type Config struct {
 	// Runner must be used by this agent only: the agent unloads all units that
 	// should not run on the machine.
 	Runner unit.Runner
-	// Machine describes the machine. Run registers it.
+	// Machine describes the machine. Run registers it. A Runner that is a [unit.FactFinder] adds to its Facts.
 	Machine record.Machine
-	// Facts returns the current value of Machine.Facts. The agent calls it at its start, and once per
-	// TTL. Default: the facts do not change. A Runner that is a [unit.FactFinder] adds its own.
-	Facts func(context.Context) map[string]string
-	// Conditions returns what the machine cannot do now. It must not wait. The agent calls it every five
-	// seconds. Default: none.
-	Conditions func(context.Context) record.Conditions
 	// TTL is the time after which the machine and the states of its units expire
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
 	TTL time.Duration
-	// Leases is the store of the Registry. With it and StateFile, the published states outlast a restart of the
-	// agent on a slow network, see [Agent.Resume]. Default: they must be published again within the TTL.
-	Leases kv.Leaser
 	// SecretsDir gets the secrets of the loaded units. The agent deletes all other files in it.
 	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
 	// version 247. Default: units with Secrets= fail to load.
 	SecretsDir string
-	// JobsDir gets a directory for each job with Once=yes. A reboot must empty it, so it belongs below /run.
-	// The Runner must support ExecCondition=, as systemd does since version 243. Default: such jobs fail to load.
-	JobsDir string
-	// TimersDir is the directory in which systemd keeps the stamps of Persistent= timers. Default: a stamp
-	// does not follow its timer to another machine.
-	TimersDir string
-	// StateFile keeps the units of the machine for a boot without a quorum, see [Agent.RunAlone]. Its
-	// directory must exist. Default: the agent starts nothing without the store.
-	StateFile string
 	// Heal restarts a service that fails or stays unhealthy, and then asks the engine for another
 	// machine. Default: the unit stays as systemd leaves it.
 	Heal bool
-	// Copier gets the volumes that move to this machine. Default: such a move fails before a unit stops.
-	Copier Copier
-	// Pool keeps the volumes of units with Copies=. Default: such units fail to load.
-	Pool Pool
-	// Fencer ends a unit with AtMostOnce= that has lost its lease. Default: the Runner if it is one;
-	// otherwise such units fail to load.
-	Fencer unit.Fencer
-	// Connections counts the open TCP connections of the unit that has a port of this machine. Default: a
-	// unit with Expose= or Host= stops WithdrawTime after its withdrawal.
-	Connections func(ctx context.Context, port uint16) (int, error)
-	// PrivateConnections is Connections for a port at the private address of a container, see [unit.State].
-	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
-	// AwaitLastInstance lets a withdrawn unit stop before WithdrawTime has passed. It returns nil when clients have no
-	// other instance to turn to, and all proxies hold the sites that need the unit, and have no open request for them.
-	// Otherwise it waits until ctx ends. A Compose service that is not served also waits for it before a planned stop,
-	// for at most WithdrawTime. The routes are those of the running copy. Default: each served unit waits for WithdrawTime.
-	AwaitLastInstance func(ctx context.Context, name string, routes []unit.Route) error
-	// Barrier returns why a unit must not run on this machine, or "". Such a unit stays loaded, and its state has the
-	// reason. It must not wait. The agent asks after each change of its units, and every few seconds while it holds
-	// one. Default: all units may run.
-	Barrier func(unit.Unit) string
-	// CheckSlice returns the slice of systemd for the commands of HealthCheck=. Default, and for "": they run in the
-	// control group of the agent.
-	CheckSlice func() string
-	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Host is opaque. Package fleet sets it. Default: units with Once=yes or Copies= fail to load, no volume moves to
+	// this machine, and the agent starts nothing without the store.
+	Host agentparts.Config
 	// Logger logs each operation on a unit. Default: no logging.
 	Logger *slog.Logger
 }
@@ -139,6 +98,8 @@ func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry
 //	    ▼
 //	publisher ─── states ──────────────────────────────▶ registry
 type Agent struct {
+	door
+
 	containers unit.Containers // the Runner, or nil if it runs no containers
 
 	cfg       Config
@@ -163,6 +124,11 @@ type Agent struct {
 	registration *recordstore.Registration // nil until the machine is registered
 }
 
+type door = friend.Door[plumbing]
+
+// plumbing has the methods that only package fleet calls.
+type plumbing struct{ *Agent }
+
 // New returns an agent. Call Run to start it.
 func New(cfg Config) (*Agent, error) {
 	cfg.TTL = cmp.Or(cfg.TTL, DefaultTTL)
@@ -177,25 +143,25 @@ func New(cfg Config) (*Agent, error) {
 		return nil, fmt.Errorf("agent config: TTL %v is less than a second", cfg.TTL)
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	saved := &stateFile{registry: cfg.records(), path: cfg.StateFile}
+	saved := &stateFile{registry: cfg.records(), path: cfg.Host.StateFile}
 	if err := saved.read(); err != nil {
-		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)
+		cfg.Logger.Warn("ignoring the saved units", "file", cfg.Host.StateFile, "err", err)
 	}
-	if cfg.Dial == nil {
-		cfg.Dial = (&net.Dialer{Timeout: checkTimeout}).DialContext
+	if cfg.Host.Dial == nil {
+		cfg.Host.Dial = (&net.Dialer{Timeout: checkTimeout}).DialContext
 	}
-	if cfg.Fencer == nil {
-		cfg.Fencer, _ = cfg.Runner.(unit.Fencer)
+	if cfg.Host.Fencer == nil {
+		cfg.Host.Fencer, _ = cfg.Runner.(unit.Fencer)
 	}
 	containers, _ := cfg.Runner.(unit.Containers)
 	ttl := newMachineTTL(cfg.TTL)
-	return &Agent{
+	a := &Agent{
 		containers: containers,
 
 		ttl:     ttl,
 		earlier: newEarlierLease(cfg),
 		leases: &leases{
-			registry: cfg.records(), fencer: cfg.Fencer, machine: cfg.Machine, log: cfg.Logger,
+			registry: cfg.records(), fencer: cfg.Host.Fencer, machine: cfg.Machine, log: cfg.Logger,
 			wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), byUnit: map[string]*lease{},
 		},
 		powerOff:  &powerOff{wake: make(chan struct{}, 1), stopped: make(chan struct{})},
@@ -207,17 +173,19 @@ func New(cfg Config) (*Agent, error) {
 		asked:     make(chan struct{}, 1),
 		joined:    make(chan struct{}),
 		done:      make(chan struct{}),
-	}, nil
+	}
+	a.door = friend.NewDoor(plumbing{a})
+	return a, nil
 }
 
 // Joined returns a channel that is closed when the machine is registered.
 func (a *Agent) Joined() <-chan struct{} { return a.joined }
 
 // Registration returns the registration of the machine, or nil before Joined.
-func (a *Agent) Registration() *registry.Registration {
+func (a plumbing) Registration() *recordstore.Registration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return (*registry.Registration)(a.registration)
+	return a.registration
 }
 
 // Run registers the machine and runs its units until ctx ends. Then it returns
@@ -331,8 +299,8 @@ func (a *Agent) heartbeat(ctx context.Context, reg *recordstore.Registration) er
 // describe returns the machine with the facts of the Runner and those of the Config, which take precedence.
 func (a *Agent) describe(ctx context.Context) record.Machine {
 	m, facts := a.cfg.Machine, a.cfg.Machine.Facts
-	if a.cfg.Facts != nil {
-		facts = a.cfg.Facts(ctx)
+	if a.cfg.Host.Facts != nil {
+		facts = a.cfg.Host.Facts(ctx)
 	}
 	m.Facts, m.Moves, m.Conditions = map[string]string{}, true, a.conditions(ctx)
 	m.Supplies = a.containers != nil
@@ -383,7 +351,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	}
 	var renewals sync.WaitGroup // a slow stop must not be killed
 	renewing, endRenewals := context.WithCancel(ctx)
-	if a.Registration() != nil {
+	if friend.Of(a).Registration() != nil {
 		renewals.Go(func() { a.leases.run(renewing) })
 	}
 	names, err := a.unloadAll(ctx)
@@ -392,7 +360,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		a.leases.releaseAll(ctx)
 	}
 	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear(), a.earlier.forget())
-	reg := (*recordstore.Registration)(a.Registration())
+	reg := friend.Of(a).Registration()
 	if reg == nil {
 		return err
 	}

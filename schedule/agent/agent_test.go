@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -491,7 +492,7 @@ func TestUnitsSurviveAnOutageOfTheRegistry(t *testing.T) {
 func TestStatesAreOutdatedUntilAFailedWriteIsRepeated(t *testing.T) {
 	withAgent(t, func(e *env) {
 		want := func(when string, outdated bool) {
-			if age := time.Since(e.agent.LastOutdated()); (age == 0) != outdated {
+			if age := time.Since(friend.Of(e.agent).LastOutdated()); (age == 0) != outdated {
 				t.Errorf("%s: the states are current for %v, want outdated=%t", when, age, outdated)
 			}
 		}

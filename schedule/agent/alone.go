@@ -12,22 +12,21 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// AloneAfter is the time for which a starting agent waits for the store before it uses Config.StateFile.
-const AloneAfter = 10 * time.Second
-
-// RunAlone runs the bound units of Config.StateFile, see [recordstore.AssignedUnit], if the store does not
-// answer after AloneAfter. It leaves all other units as they are, and returns when ctx ends.
+// RunAlone runs the bound units of Config.Host.StateFile, see [recordstore.AssignedUnit], if the store does not
+// answer after agentparts.AloneAfter. It leaves all other units as they are, and returns when ctx ends.
 //
 // Run does this by itself. Call RunAlone only while you delay Run, and let it return first.
-func (a *Agent) RunAlone(ctx context.Context) {
+func (a plumbing) RunAlone(ctx context.Context) {
 	for hasStore := true; hasStore; {
-		if wait.Sleep(ctx, AloneAfter) != nil {
+		if wait.Sleep(ctx, agentparts.AloneAfter) != nil {
 			return
 		}
 		if len(a.saved.units()) > 0 {
@@ -42,7 +41,7 @@ func (a *Agent) RunAlone(ctx context.Context) {
 
 // WaitingAlone names the units that RunAlone does not start, because their data is not as recorded. No state in
 // the store tells that.
-func (a *Agent) WaitingAlone() []record.Finding {
+func (a plumbing) WaitingAlone() []record.Finding {
 	if all := a.waiting.Load(); all != nil {
 		return *all
 	}
@@ -53,12 +52,12 @@ func (a *Agent) WaitingAlone() []record.Finding {
 func (a *Agent) startAlone(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { a.RunAlone(ctx) })
+	running.Go(func() { friend.Of(a).RunAlone(ctx) })
 	return func() { cancel(); running.Wait() }
 }
 
-// ActiveUnits returns the launched units of Config.StateFile that are active. It needs no store.
-func (a *Agent) ActiveUnits(ctx context.Context) (active []record.Unit, err error) {
+// ActiveUnits returns the launched units of Config.Host.StateFile that are active. It needs no store.
+func (a plumbing) ActiveUnits(ctx context.Context) (active []record.Unit, err error) {
 	states, err := a.cfg.Runner.States(ctx)
 	saved := a.saved.units()
 	for _, s := range states {
@@ -69,7 +68,7 @@ func (a *Agent) ActiveUnits(ctx context.Context) (active []record.Unit, err erro
 	return active, err
 }
 
-// stateFile is Config.StateFile. It is safe for concurrent use.
+// stateFile is Config.Host.StateFile. It is safe for concurrent use.
 type stateFile struct {
 	registry *recordstore.Registry
 	path     string

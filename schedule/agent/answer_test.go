@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -42,13 +43,15 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		defer s.listener.Close()
 		go s.serve(t.Context())
 		a, err := agent.New(agent.Config{
-			Registry:    (*registry.Registry)(s.reg),
-			Runner:      s.runner,
-			Machine:     record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{label.ServicesFact: "yes"}},
-			Dial:        network.Dial,
-			Heal:        true,
-			TTL:         ttl,
-			Connections: func(context.Context, uint16) (int, error) { return int(s.clients.Load()), nil },
+			Registry: (*registry.Registry)(s.reg),
+			Runner:   s.runner,
+			Machine:  record.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{label.ServicesFact: "yes"}},
+			Heal:     true,
+			TTL:      ttl,
+			Host: agentparts.Config{
+				Dial:        network.Dial,
+				Connections: func(context.Context, uint16) (int, error) { return int(s.clients.Load()), nil },
+			},
 		})
 		s.ok(err)
 		go a.Run(t.Context())

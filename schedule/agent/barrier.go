@@ -6,7 +6,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// addBarriers applies Config.Barrier to the desired units, and reports whether it holds one. The file of such a unit
+// addBarriers applies Config.Host.Barrier to the desired units, and reports whether it holds one. The file of such a unit
 // gets an assertion that fails, because systemd would also start the unit for another one. Its timers are held, too:
 // their state tells the reason before their first run.
 func (r *reconciler) addBarriers(barrier func(unit.Unit) string) (holdsAny bool) {

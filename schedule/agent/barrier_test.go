@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -18,12 +19,12 @@ func TestABarrierHoldsAUnitAndItsTimerUntilItEnds(t *testing.T) {
 		var isOver atomic.Bool
 		a, err := agent.New(agent.Config{
 			Registry: (*registry.Registry)(e.reg), Runner: e.runner, Machine: record.Machine{ID: "m1", Identity: "disk-1"}, TTL: ttl, Heal: true,
-			Barrier: func(u unit.Unit) string {
+			Host: agentparts.Config{Barrier: func(u unit.Unit) string {
 				if isOver.Load() || u.Name == "free.service" || u.Name == "job.timer" {
 					return ""
 				}
 				return "it is risky"
-			},
+			}},
 		})
 		e.ok(err)
 		go a.Run(e.Context())

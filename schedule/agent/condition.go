@@ -20,17 +20,17 @@ const (
 	maxLosses, lossWindow = 3, 30 * time.Minute
 )
 
-// Conditions returns the result of Config.Conditions, and adds whether the machine keeps getting lost. If
+// Conditions returns the result of Config.Host.Conditions, and adds whether the machine keeps getting lost. If
 // the engine does not know them yet, the agent publishes them at once.
-func (a *Agent) Conditions(ctx context.Context) record.Conditions {
+func (a plumbing) Conditions(ctx context.Context) record.Conditions {
 	defer wait.Notify(a.asked)
 	return a.conditions(ctx)
 }
 
 func (a *Agent) conditions(ctx context.Context) record.Conditions {
 	all := record.Conditions{}
-	if a.cfg.Conditions != nil {
-		maps.Copy(all, a.cfg.Conditions(ctx))
+	if a.cfg.Host.Conditions != nil {
+		maps.Copy(all, a.cfg.Host.Conditions(ctx))
 	}
 	if until := a.unsteady.Load(); until != nil && time.Now().Before(*until) {
 		all[record.KeepsGettingLost] = fmt.Sprintf("it was lost at least %d times within %.0f minutes", maxLosses, lossWindow.Minutes())
@@ -56,7 +56,7 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *recordstore.Registratio
 				reads--
 			}
 		}
-		if (finds || a.cfg.Facts != nil) && time.Since(described) > a.cfg.TTL-interval/2 {
+		if (finds || a.cfg.Host.Facts != nil) && time.Since(described) > a.cfg.TTL-interval/2 {
 			m, described, isStored = a.describe(ctx), time.Now(), false
 		} else if now := a.conditions(ctx); !maps.Equal(now, m.Conditions) {
 			m.Conditions, isStored = now, false

@@ -70,7 +70,7 @@ type healthChecks struct {
 	checks     map[string]*healthCheck // by unit; owned by the reconciler
 	machine    atomic.Pointer[record.Machine]
 	alone      bool // the machine has no store, and so no facts
-	// slice is Config.CheckSlice.
+	// slice is Config.Host.CheckSlice.
 	slice func() string
 	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
 	// until the first check, so that a restart of the agent takes no unit out of service.

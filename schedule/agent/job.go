@@ -21,7 +21,7 @@ type jobs struct {
 	registry  *recordstore.Registry
 	machine   string
 	alone     bool   // the registry is away
-	gatesDir  string // Config.JobsDir
+	gatesDir  string // Config.Host.JobsDir
 	timersDir string
 	chores    *chores
 	alarm     *alarm

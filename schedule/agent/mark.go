@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -24,7 +25,7 @@ import (
 type marks struct {
 	registry *recordstore.Registry
 	marker   unit.Containers // may be nil
-	pool     Pool            // may be nil
+	pool     agentparts.Pool // may be nil
 	machine  string
 	alone    bool
 	log      *slog.Logger

@@ -91,7 +91,7 @@ type desiredUnit struct {
 	source *unit.File // the file in the registry
 	paused bool       // a move keeps it off this machine for now
 
-	barrier string // see Config.Barrier
+	barrier string // see Config.Host.Barrier
 
 	successor string // see loadedFile
 }

@@ -9,30 +9,13 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// Pool keeps the volumes of the units with Copies= or Pool=auto, see [record.VolumeGroup]. Package fleet has one.
-type Pool interface {
-	// Copier does the tasks for the moves of such volumes, and for all restores.
-	Copier
-	// Check returns why some volumes could not enter the pool. Their units may be running.
-	Check(ctx context.Context, volumes []unit.Volume) error
-	// Arrange brings want.Volumes of a unit into a group, and records its rules. Without an ID the group is
-	// new, and without Copies the volumes leave the pool. No loaded unit uses them.
-	Arrange(ctx context.Context, u unit.Unit, want record.VolumeGroup) error
-	// Attach makes the place of a volume show live data, or returns a fault. An error is about the store, which
-	// a machine that is alone does not ask.
-	Attach(ctx context.Context, live string, v unit.Volume, isAlone bool) (fault, err error)
-	// Shows is like Attach, but changes nothing.
-	Shows(ctx context.Context, live string, v unit.Volume) (fault error)
-	// Flush sends the last writes to the other machines.
-	Flush(ctx context.Context) error
-}
 
 var (
 	errNoPool  = errors.New("this machine does not support Copies=, which needs strake with systemd")
@@ -49,7 +32,7 @@ var (
 //
 // It is owned by the reconciler.
 type pooling struct {
-	pool    Pool // may be nil
+	pool    agentparts.Pool // may be nil
 	machine string
 	groups  record.VolumeGroups
 	wishes  map[string]record.VolumeGroup // by unit; Volumes has its misplaced ones

@@ -35,7 +35,7 @@ type powerOff struct {
 //  2. It ends Run, and removes the machine from the registry.
 //  3. It waits some seconds for other machines to start the units: the quorum may end with this machine.
 //
-// If ctx ends in step 1, the registration is left to expire. Unlike Shutdown, it keeps Config.StateFile.
+// If ctx ends in step 1, the registration is left to expire. Unlike Shutdown, it keeps the units for the next boot.
 func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	a.powerOff.begun.Store(true)
 	wait.Notify(a.powerOff.wake)
@@ -52,10 +52,10 @@ func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("units have not stopped: %w", ctx.Err())
 	}
-	if a.cfg.Pool != nil { // a fail-over may follow
+	if a.cfg.Host.Pool != nil { // a fail-over may follow
 		flushing, cancel := context.WithTimeout(ctx, partingWait)
 		defer cancel()
-		if err := a.cfg.Pool.Flush(flushing); err != nil {
+		if err := a.cfg.Host.Pool.Flush(flushing); err != nil {
 			a.cfg.Logger.Warn("failed to copy the last writes", "err", err)
 		}
 	}

@@ -51,7 +51,7 @@ type publisher struct {
 // LastOutdated returns the last time at which the registry may have had outdated states of this machine, apart
 // from the usual delay of a write. It is the current time until the agent has published all states after
 // its start, or after a failed write.
-func (a *Agent) LastOutdated() time.Time {
+func (a plumbing) LastOutdated() time.Time {
 	p := a.publisher
 	p.mu.Lock()
 	defer p.mu.Unlock()

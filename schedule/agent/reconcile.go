@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -51,7 +52,7 @@ type reconciler struct {
 	health     healthChecks
 	secrets    secretFiles
 	chores     chores
-	copier     Copier
+	copier     agentparts.Copier
 	heals      bool
 	powerOff   *powerOff
 	leases     *leases
@@ -168,25 +169,25 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: newSecretFiles(a.cfg),
 		registry: a.cfg.records(), machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
-		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Copier,
+		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Host.Copier,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.ttl, r.log)
 	}
-	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
+	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Host.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	r.health.containers = r.containers
-	r.health.slice = a.cfg.CheckSlice
+	r.health.slice = a.cfg.Host.CheckSlice
 	defer r.health.running.Wait()
 	r.chores = chores{changed: r.changed, byKey: map[any]*chore{}}
 	defer r.chores.running.Wait()
 	r.jobs = &jobs{
-		registry: r.registry, machine: m.ID, alone: r.alone, gatesDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
+		registry: r.registry, machine: m.ID, alone: r.alone, gatesDir: a.cfg.Host.JobsDir, timersDir: a.cfg.Host.TimersDir,
 		chores: &r.chores, alarm: &r.alarm, byKey: map[string]*job{},
 	}
 	r.copies = &servedCopies{
-		machine: m.ID, connections: a.cfg.Connections, private: a.cfg.PrivateConnections, earlier: a.saved.units(),
+		machine: m.ID, connections: a.cfg.Host.Connections, private: a.cfg.Host.PrivateConnections, earlier: a.saved.units(),
 		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
-		awaitLast: a.cfg.AwaitLastInstance,
+		awaitLast: a.cfg.Host.AwaitLastInstance,
 		health:    &r.health,
 	}
 	r.supplies = &supplies{
@@ -196,10 +197,10 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 	r.data = &dataChecks{
 		marks: &marks{registry: r.registry, machine: m.ID, alone: r.alone, log: r.log, unconfirmed: map[string]string{}}, chores: &r.chores, alarm: &r.alarm,
 	}
-	r.pooling = &pooling{pool: a.cfg.Pool, machine: m.ID, byUnit: map[string]*arrangement{}}
+	r.pooling = &pooling{pool: a.cfg.Host.Pool, machine: m.ID, byUnit: map[string]*arrangement{}}
 	r.points.byUnit = map[string]*pointRequest{}
-	r.points.keeper, _ = a.cfg.Pool.(pointKeeper)
-	r.data.pool = a.cfg.Pool
+	r.points.keeper, _ = a.cfg.Host.Pool.(pointKeeper)
+	r.data.pool = a.cfg.Host.Pool
 	r.data.marker = r.containers
 	if !r.alone {
 		r.supplies.supplier = r.containers
@@ -231,7 +232,7 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 			r.pooling.wish(r.machine, r.desired)
 		}
 		r.addGuards()
-		if r.addBarriers(a.cfg.Barrier) && recheck == nil {
+		if r.addBarriers(a.cfg.Host.Barrier) && recheck == nil {
 			recheck = time.After(maxRetry)
 		}
 		r.health.machine.Store(new(r.machine))

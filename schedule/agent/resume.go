@@ -20,7 +20,7 @@ import (
 // states, and the leases of the running units with AtMostOnce=. It starts and stops no unit, and returns when ctx ends.
 //
 // Run does this by itself. Call Resume only while you delay Run, and let it return first.
-func (a *Agent) Resume(ctx context.Context) {
+func (a plumbing) Resume(ctx context.Context) {
 	var renewals sync.WaitGroup
 	defer renewals.Wait()
 	renewals.Go(func() { a.earlier.keep(ctx, a.publisher.isCaughtUp) })
@@ -51,9 +51,9 @@ type earlierLease struct {
 }
 
 func newEarlierLease(cfg Config) *earlierLease {
-	e := &earlierLease{store: cfg.Leases, log: cfg.Logger}
-	if cfg.Leases != nil && cfg.StateFile != "" {
-		e.path = cfg.StateFile + ".lease"
+	e := &earlierLease{store: cfg.Host.Leases, log: cfg.Logger}
+	if cfg.Host.Leases != nil && cfg.Host.StateFile != "" {
+		e.path = cfg.Host.StateFile + ".lease"
 	}
 	return e
 }

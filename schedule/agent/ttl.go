@@ -32,7 +32,7 @@ func newMachineTTL(d time.Duration) *machineTTL {
 
 // SetTTL replaces Config.TTL, but not by less than its minimum. The units and their states stay as they are.
 // The leases of units with AtMostOnce= do not depend on the TTL.
-func (a *Agent) SetTTL(d time.Duration) {
+func (a plumbing) SetTTL(d time.Duration) {
 	d = max(d, time.Second)
 	if a.ttl.want.Swap(int64(d)) != int64(d) {
 		wait.Notify(a.ttl.changing)

@@ -14,13 +14,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Copier brings the volumes of a move to this machine. Package fleet has one.
-type Copier interface {
-	// Copy only checks that a copy is possible while the move is preparing. While it is copying, Copy returns
-	// nil when all volumes are verified, on disk and in place. It calls report on the caller's goroutine.
-	Copy(ctx context.Context, m record.Move, report func(record.MoveProgress)) error
-}
-
 // progressInterval is the time between two writes of Move.Progress in one step.
 const progressInterval = 2 * time.Second
 

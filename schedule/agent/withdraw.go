@@ -17,14 +17,14 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// WithdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn.
-const WithdrawTime = 5 * time.Second
+// withdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn.
+const withdrawTime = 5 * time.Second
 
 // servedCopies has the loaded units with Expose= or Host=. It is owned by the reconciler. A copy stops in
 // these steps:
 //
 //  1. The agent publishes that it is withdrawn. Ports, proxies and DNS prefer other instances.
-//  2. The agent waits for WithdrawTime.
+//  2. The agent waits for withdrawTime.
 //  3. The agent waits until the unit has no connections, or for its DrainTimeout.
 //
 // Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
@@ -53,7 +53,7 @@ type servedCopy struct {
 
 // Withdraw takes the served units of the machine out of service without stopping them, or puts them back.
 // Call it if the host is about to shut down.
-func (a *Agent) Withdraw(on bool) {
+func (a plumbing) Withdraw(on bool) {
 	a.powerOff.announced.Store(on)
 	wait.Notify(a.powerOff.wake)
 }
@@ -131,11 +131,11 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 	isLast := cs.isLast(ctx, c.Name, routes, c.withdrawn)
 	if isLast {
 		routes = withoutSites(routes)
-	} else if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
+	} else if !cs.alarm.isPast(c.withdrawn.Add(withdrawTime)) {
 		return false
 	}
 	hasNoneToCount := cs.connections == nil || len(routes) == 0
-	if hasNoneToCount || cs.alarm.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
+	if hasNoneToCount || cs.alarm.isPast(c.withdrawn.Add(withdrawTime+c.Options.DrainTimeout)) {
 		return true
 	}
 	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn, isLast), func(ctx context.Context) error {
@@ -151,7 +151,7 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 	return done
 }
 
-// isLast reports whether Config.AwaitLastInstance has returned for a unit that has been about to stop since a time.
+// isLast reports whether Config.Host.AwaitLastInstance has returned for a unit that has been about to stop since a time.
 func (cs *servedCopies) isLast(ctx context.Context, name string, routes []unit.Route, since time.Time) bool {
 	if cs.awaitLast == nil {
 		return false
@@ -212,7 +212,7 @@ func (r *reconciler) awaitSites(ctx context.Context, stops []task, actual map[st
 		}
 		since := cmp.Or(cs.behind[t.unit], behind[t.unit], time.Now())
 		behind[t.unit] = since
-		waiting[t.unit] = !cs.isLast(ctx, t.unit, nil, since) && !cs.alarm.isPast(since.Add(WithdrawTime))
+		waiting[t.unit] = !cs.isLast(ctx, t.unit, nil, since) && !cs.alarm.isPast(since.Add(withdrawTime))
 	}
 	cs.behind = behind
 	return waiting

@@ -9,12 +9,6 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// FindingSource knows what is wrong in the cluster.
-type FindingSource interface {
-	// Findings returns the list for [Client.Findings].
-	Findings(ctx context.Context) ([]record.Finding, error)
-}
-
 type findingList struct {
 	Findings []record.Finding `json:"findings,omitempty"`
 }
@@ -30,9 +24,9 @@ func (c *Client) Findings(ctx context.Context) ([]record.Finding, error) {
 }
 
 func (s *Server) listFindings(w http.ResponseWriter, r *http.Request, _ string) error {
-	if s.cfg.Findings == nil {
+	if s.cfg.Backend.Findings == nil {
 		return failure(http.StatusNotImplemented, "this server has no list of findings")
 	}
-	all, err := s.cfg.Findings.Findings(r.Context())
+	all, err := s.cfg.Backend.Findings.Findings(r.Context())
 	return send(w, findingList{all}, err)
 }

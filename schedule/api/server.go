@@ -70,11 +70,8 @@ type ServerConfig struct {
 	Loader ImageLoader
 	// Executor runs commands in units. Default: such requests fail with status 501.
 	Executor Executor
-	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
-	Findings FindingSource
-	// Outdated is asked before each read of states. Default: a state counts until it expires.
-	Outdated OutdatedSource
-	// Backend is opaque. Package fleet sets it. Default: requests for images, builds and archives fail with status 501.
+	// Backend is opaque. Package fleet sets it. Default: requests for images, builds, archives and findings fail
+	// with status 501, and a state counts until it expires.
 	Backend backend.Sources
 	// Metrics handles requests for /metrics. Default: status 404.
 	Metrics http.Handler

@@ -89,18 +89,12 @@ func (s *Server) statusOf(o status.Overview, level int, rebalancing bool) (Statu
 	return status, err
 }
 
-// OutdatedSource asks machines whether the store has their current states.
-type OutdatedSource interface {
-	// Outdated returns a [record.UnitState.Outdated] for each machine that does not confirm its states, by ID.
-	Outdated(ctx context.Context) (map[string]string, error)
-}
-
 // findOutdated must come before the read of the states: a machine can confirm only what it has written.
 func (s *Server) findOutdated(ctx context.Context) (outdated.Machines, error) {
-	if s.cfg.Outdated == nil {
+	if s.cfg.Backend.Outdated == nil {
 		return nil, nil
 	}
-	return s.cfg.Outdated.Outdated(ctx)
+	return s.cfg.Backend.Outdated(ctx)
 }
 
 // readStates is like [registry.Registry.States], and marks the outdated ones.

@@ -21,7 +21,7 @@ func (w *world) enableDisks() {
 	w.disk = w.TempDir()
 	w.configure = func(cfg *agent.Config) {
 		id := cfg.Machine.ID
-		cfg.StateFile, cfg.SecretsDir, cfg.JobsDir = filepath.Join(w.disk, id), w.runDir(id)+"/secrets", w.runDir(id)+"/jobs"
+		cfg.Host.StateFile, cfg.SecretsDir, cfg.Host.JobsDir = filepath.Join(w.disk, id), w.runDir(id)+"/secrets", w.runDir(id)+"/jobs"
 	}
 	w.enableHealing()
 }

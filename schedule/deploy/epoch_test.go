@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -147,8 +148,8 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 			harm()
 			w.bootAlone("m1")
 			w.want(w.activeOn("m1"), `\[\]`)
-			w.want(w.machines["m1"].agent.WaitingAlone(), `\[{db.container waits for its data: volume rows is .*`)
-			notice := w.machines["m1"].agent.WaitingAlone()[0]
+			w.want(friend.Of(w.machines["m1"].agent).WaitingAlone(), `\[{db.container waits for its data: volume rows is .*`)
+			notice := friend.Of(w.machines["m1"].agent).WaitingAlone()[0]
 			w.want(string(notice.Code)+" "+notice.Subject, "data-(missing|replaced) db.container")
 			w.setCut("m1", false)
 		},

@@ -31,7 +31,7 @@ type visitor struct {
 	longest  time.Duration
 }
 
-// visit follows the site until the test ends. Agents then wait for the hold, and not for WithdrawTime.
+// visit follows the site until the test ends. Agents then wait for the hold, and not for 5 seconds.
 func (w *world) visit(v *visitor) {
 	ctx, cancel := context.WithCancel(w.Context())
 	cache, err := w.reg.Follow(ctx, recordstore.Scope{States: true})
@@ -97,7 +97,7 @@ func (w *world) serveVisitor(deploy func()) *visitor {
 	configure := w.configure
 	w.configure = func(cfg *agent.Config) {
 		configure(cfg)
-		cfg.AwaitLastInstance = v.awaitHold
+		cfg.Host.AwaitLastInstance = v.awaitHold
 	}
 	for _, id := range []string{"m1", "m2", "m3"} {
 		w.powerOn(id)

@@ -97,9 +97,9 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 				Answers: func(_ context.Context, endpoint string) bool { return p.reaches(id, endpoint[len("https://"):]) },
 				Open:    func(restic.Repository) copies.Repository { return p.disks[id] },
 			})
-			p.keepers[id], cfg.Pool, cfg.Fencer, cfg.StateFile = k, k, fences[w.machines[id]], filepath.Join(dir, id)
-			cfg.JobsDir = fmt.Sprint(dir, "/", id, "-jobs-", w.machines[id].booted.UnixNano())
-			cfg.SecretsDir = cfg.JobsDir + "-secrets"
+			p.keepers[id], cfg.Host.Pool, cfg.Host.Fencer, cfg.Host.StateFile = k, k, fences[w.machines[id]], filepath.Join(dir, id)
+			cfg.Host.JobsDir = fmt.Sprint(dir, "/", id, "-jobs-", w.machines[id].booted.UnixNano())
+			cfg.SecretsDir = cfg.Host.JobsDir + "-secrets"
 			store := copies.Store{Dir: filepath.Join(dir, id+".store"), Write: func(_ context.Context, w io.Writer) error { _, err := w.Write([]byte("keys")); return err }}
 			store.Version = func(ctx context.Context) (uint64, int64, error) {
 				root, err := w.store.Get(ctx, "/", kv.GetOptions{})

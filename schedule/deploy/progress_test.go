@@ -199,8 +199,8 @@ func TestAServedUnitWorksAsSoonAsItListens(t *testing.T) {
 		configure := w.configure
 		w.configure = func(cfg *agent.Config) {
 			configure(cfg)
-			connect := cfg.Dial
-			cfg.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			connect := cfg.Host.Dial
+			cfg.Host.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 				if calls.Add(1) == 1 { // the first packet is lost
 					<-ctx.Done()
 				}

@@ -81,9 +81,9 @@ func (w *world) enableServices(busy *time.Time) {
 			all[m] = newGuards(m)
 		}
 		cfg.Machine.PublicIP, cfg.Machine.Facts[label.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
-		cfg.Fencer, cfg.StateFile = all[m], filepath.Join(dir, m.id)
-		cfg.Dial = func(context.Context, string, string) (net.Conn, error) { conn, _ := net.Pipe(); return conn, nil }
-		cfg.Connections = func(context.Context, uint16) (int, error) {
+		cfg.Host.Fencer, cfg.Host.StateFile = all[m], filepath.Join(dir, m.id)
+		cfg.Host.Dial = func(context.Context, string, string) (net.Conn, error) { conn, _ := net.Pipe(); return conn, nil }
+		cfg.Host.Connections = func(context.Context, uint16) (int, error) {
 			if busy != nil && time.Now().Before(*busy) {
 				return 1, nil
 			}
@@ -350,7 +350,7 @@ func (w *world) restartSlowly() {
 	defer func() { w.configure = configure }()
 	w.configure = func(cfg *agent.Config) {
 		configure(cfg)
-		cfg.Facts = func(context.Context) map[string]string { time.Sleep(time.Until(ready)); return cfg.Machine.Facts }
+		cfg.Host.Facts = func(context.Context) map[string]string { time.Sleep(time.Until(ready)); return cfg.Machine.Facts }
 	}
 	w.powerOn("m1")
 }

@@ -227,7 +227,7 @@ func TestANewLeaderContinuesTheTrialOfASite(t *testing.T) {
 	})
 }
 
-// siteFinding is an api.FindingSource with one finding, which may end.
+// siteFinding is a backend.FindingSource with one finding, which may end.
 type siteFinding struct {
 	record.Finding
 	until time.Time
@@ -241,10 +241,10 @@ func (f *siteFinding) Findings(context.Context) ([]record.Finding, error) {
 }
 
 // serveFindings turns HTTPS on, and lets the client use a server with these findings.
-func (w *world) serveFindings(source api.FindingSource) (stop func()) {
+func (w *world) serveFindings(source backend.FindingSource) (stop func()) {
 	w.enableServices(nil)
 	w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
-	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}, Findings: source})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w, Findings: source}})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go server.Serve(w.Context(), listener)

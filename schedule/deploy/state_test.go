@@ -31,7 +31,7 @@ func (w *world) guardData() *clusterLevel {
 	l.Store(level.SafeDefaults)
 	w.guarded = l
 	w.reg = recordstore.New(w.store, recordstore.Config{SecretKey: secretKey, GuardData: true, Level: l})
-	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}, Findings: unreachable{w.reg}})
+	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w, Findings: unreachable{w.reg}}})
 	w.ok(err)
 	listener := pipes{w.Context(), make(chan net.Conn)}
 	go server.Serve(w.Context(), listener)

@@ -86,7 +86,7 @@ func simulateDisks(t *testing.T, test func(d *disks)) {
 	simulate(t, func(w *world) {
 		d := &disks{world: w, dir: dir, rows: map[string]int{}, volumes: map[*unit.File][]unit.Volume{}}
 		w.configure = func(cfg *agent.Config) {
-			cfg.Machine.Endpoint, cfg.Copier = "https://"+cfg.Machine.ID, d.copier((*recordstore.Registry)(cfg.Registry), cfg.Machine.ID)
+			cfg.Machine.Endpoint, cfg.Host.Copier = "https://"+cfg.Machine.ID, d.copier((*recordstore.Registry)(cfg.Registry), cfg.Machine.ID)
 		}
 		w.enableHealing()
 		go func() {

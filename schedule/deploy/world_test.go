@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
@@ -25,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -175,7 +177,8 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	readClock := func(_ context.Context, other string) (time.Time, error) { return w.clocks.read(other), nil }
 	reg := recordstore.New(link{w.store, w, id}, recordstore.Config{SecretKey: secretKey, Now: now, ReadClock: readClock, GuardData: w.guarded != nil, Level: w.guarded})
 	machine := record.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
-	cfg := agent.Config{Registry: (*registry.Registry)(reg), Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
+	cfg := agent.Config{Registry: (*registry.Registry)(reg), Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log}
+	cfg.Host.Conditions = w.machines[id].conditions
 	if w.configure != nil {
 		w.configure(&cfg)
 	}
@@ -183,9 +186,10 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	w.machines[id].agent = a
 	w.ok(err)
 	ctx, cancel := context.WithCancel(w.Context())
-	engineCfg := engine.Config{Registry: (*registry.Registry)(reg), MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log}
+	engineCfg := engine.Config{Registry: (*registry.Registry)(reg), MachineID: id, Interval: time.Second, Logger: log}
+	engineCfg.Host = engineparts.Config{Registration: friend.Of(a).Registration, Images: w}
 	if w.sites != nil {
-		engineCfg.Visits = w.sites
+		engineCfg.Host.Visits = w.sites
 		ctx = sockets.WithNetwork(ctx, w.sites)
 	}
 	e, err := engine.New(engineCfg)

@@ -26,5 +26,5 @@
 // Drains, rebalances, restarts and the healing of units are stored moves, see [record.Move]. If a unit
 // does not work on its new machine, it returns.
 //
-// [Engine.Stats] returns counters. Package enginemetrics exports them to Prometheus.
+// Package enginemetrics exports the counters of an engine to Prometheus.
 package engine

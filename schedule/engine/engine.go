@@ -10,11 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -44,28 +45,17 @@ type Config struct {
 	// failed request to the store is retried. The lease expires after five intervals.
 	// The minimum is 200 ms. Default DefaultInterval.
 	Interval time.Duration
-	// Agent is the agent of this machine. The leadership then hangs on the machine's lease, and needs no
-	// writes. Stop the agent when the engine ends. Default: the engine renews a TTL.
-	Agent Registered
 	// Journal supplies the log lines that are stored with a failed rollout. Default: no lines
 	// are stored.
 	Journal JournalSource
-	// Images pulls the images for AutoUpdate=registry. Default: no such updates.
-	Images ImageSource
-	// Visits is opaque. Package node sets it, so that a rollout fails if it breaks a site with Host=. The leader then
-	// sends requests to the backends of such sites. Default: a trial looks only at units.
-	Visits sitecheck.VisitSource
+	// Host is opaque. Package fleet sets it. Default: AutoUpdate=registry has no effect, and the trial of a rollout
+	// looks only at units, and not at their sites.
+	Host engineparts.Config
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger
 }
 
 func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
-
-// Registered is a machine that joins the registry, such as an agent.Agent.
-type Registered interface {
-	// Registration returns nil until the machine has joined.
-	Registration() *registry.Registration
-}
 
 // Engine takes part in the election of a leader, and schedules units while it leads.
 //
@@ -78,6 +68,8 @@ type Registered interface {
 //
 // All goroutines of lead have ended before the engine campaigns again.
 type Engine struct {
+	door
+
 	cfg         Config
 	log         *slog.Logger
 	newInterval atomic.Int64 // see SetInterval; 0 before the first call
@@ -91,6 +83,11 @@ type Engine struct {
 	loggedLeader, loggedName string // machine ID and name
 	loggedError              string
 }
+
+type door = friend.Door[plumbing]
+
+// plumbing has the methods that only the packages fleet and enginemetrics call.
+type plumbing struct{ *Engine }
 
 // New returns an engine. It does no I/O. If a field of cfg is invalid, the error names the
 // field.
@@ -109,12 +106,14 @@ func New(cfg Config) (*Engine, error) {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
 	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
-	return &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.records(), cfg.Logger)}, nil
+	e := &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.records(), cfg.Logger)}
+	e.door = friend.NewDoor(plumbing{e})
+	return e, nil
 }
 
 // SetInterval replaces Config.Interval, but not by less than its minimum. If the value changes, a leader
 // releases its lease and campaigns again. No unit moves for that.
-func (e *Engine) SetInterval(d time.Duration) { e.newInterval.Store(int64(max(d, minInterval))) }
+func (e plumbing) SetInterval(d time.Duration) { e.newInterval.Store(int64(max(d, minInterval))) }
 
 func (e *Engine) interval() time.Duration {
 	return cmp.Or(time.Duration(e.newInterval.Load()), e.cfg.Interval)
@@ -182,10 +181,10 @@ func (e *Engine) campaign(ctx context.Context) term {
 }
 
 func (e *Engine) registration() *recordstore.Registration {
-	if e.cfg.Agent == nil {
+	if e.cfg.Host.Registration == nil {
 		return nil
 	}
-	return (*recordstore.Registration)(e.cfg.Agent.Registration())
+	return e.cfg.Host.Registration()
 }
 
 // waitForNoLeader waits until there is no leader, but at most for one TTL of the lease, so that the engine
@@ -240,7 +239,7 @@ func (e *Engine) lead(ctx context.Context, t term) {
 	running.Go(func() { l.upkeep.run(leadCtx) })
 	running.Go(func() { l.history.followMachines(leadCtx, e.interval()) })
 	running.Go(func() { // the next renewal may not ask the store
-		if e.cfg.Agent != nil && e.cfg.records().WaitForNoLeader(leadCtx) == nil {
+		if e.cfg.Host.Registration != nil && e.cfg.records().WaitForNoLeader(leadCtx) == nil {
 			stop(recordstore.ErrLeaseLost)
 		}
 	})

@@ -104,7 +104,7 @@ func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
 		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
 		reg: e.cfg.records(), journal: e.cfg.Journal, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
-		sites: siteTrials{visits: e.cfg.Visits},
+		sites: siteTrials{visits: e.cfg.Host.Visits},
 	}
 }
 

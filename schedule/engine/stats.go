@@ -3,77 +3,16 @@ package engine
 import (
 	"cmp"
 	"maps"
-	"math/bits"
 	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Stats holds the counters of an engine since New.
-type Stats struct {
-	LeaderSince time.Time // zero while the engine does not lead
-	Elections   uint64    // how often the engine became leader
-	LeasesLost  uint64    // how often the engine lost the lease while it was leader
-	// RegistryFailures counts how often the leader could not read the registry, or
-	// found invalid content in it.
-	RegistryFailures uint64
-
-	PlanTime  Histogram // time to compute a plan
-	WriteTime Histogram // time to write one step of a plan, successful or not
-	// Placed counts writes that schedule a unit to a machine, and Evicted counts writes that
-	// remove a unit from a machine. A move counts in both.
-	Placed, Evicted Writes
-	// Evictions counts the successful evictions by cause, such as schedule.CodePreempted.
-	Evictions map[schedule.Code]uint64
-
-	// Cluster is the state of the cluster at the last plan. It is zero while the engine does
-	// not lead.
-	Cluster ClusterStats
-}
-
-// Writes counts writes by result.
-type Writes struct {
-	Done      uint64
-	Overtaken uint64 // another process had already scheduled or unscheduled the unit
-	Failed    uint64
-}
-
-// ClusterStats counts the machines and units of a cluster.
-type ClusterStats struct {
-	Machines map[schedule.MachineState]int // registered machines
-	Missing  int                           // machines that have expired and may return
-	Placed   int                           // scheduled units, except global ones
-	Blocked  int                           // units that cannot leave a draining machine
-	// Unplaced counts the active units without a machine, by the rule that rejects
-	// them. If machines reject a unit because of different rules, the rule that is
-	// checked last counts. If the cluster has no machine, the rule is
-	// schedule.CodeMachineLost.
-	Unplaced map[schedule.Code]int
-}
-
-// Histogram counts durations. Buckets[i] counts the durations greater than BucketLimit(i-1)
-// and not greater than BucketLimit(i). The last bucket has no upper limit.
-type Histogram struct {
-	Buckets [20]uint64
-	Count   uint64
-	Sum     time.Duration
-}
-
-// BucketLimit returns the upper limit of a bucket. It is 50 µs for the first bucket and
-// doubles with each further bucket.
-func BucketLimit(i int) time.Duration { return 50 * time.Microsecond << i }
-
-func (h *Histogram) observe(d time.Duration) {
-	i := bits.Len64(uint64(max(d-1, 0) / BucketLimit(0)))
-	h.Buckets[min(i, len(h.Buckets)-1)]++
-	h.Count++
-	h.Sum += d
-}
-
 // Stats returns the counters. It is safe for concurrent use, also before and after Run.
-func (e *Engine) Stats() Stats {
+func (e plumbing) Stats() engineparts.Stats {
 	e.counters.mu.Lock()
 	defer e.counters.mu.Unlock()
 	s := e.counters.stats
@@ -83,17 +22,17 @@ func (e *Engine) Stats() Stats {
 
 type counters struct {
 	mu    sync.Mutex
-	stats Stats // guarded by mu
+	stats engineparts.Stats // guarded by mu
 }
 
-func (c *counters) update(f func(s *Stats)) {
+func (c *counters) update(f func(s *engineparts.Stats)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f(&c.stats)
 }
 
 func (c *counters) leadershipAcquired() {
-	c.update(func(s *Stats) {
+	c.update(func(s *engineparts.Stats) {
 		s.Elections++
 		s.LeaderSince = time.Now()
 	})
@@ -102,34 +41,34 @@ func (c *counters) leadershipAcquired() {
 // leadershipEnded records that the engine no longer leads: it has lost the lease, or Run
 // ends.
 func (c *counters) leadershipEnded(leaseLost bool) {
-	c.update(func(s *Stats) {
-		s.LeaderSince, s.Cluster = time.Time{}, ClusterStats{}
+	c.update(func(s *engineparts.Stats) {
+		s.LeaderSince, s.Cluster = time.Time{}, engineparts.ClusterStats{}
 		if leaseLost {
 			s.LeasesLost++
 		}
 	})
 }
 
-func (c *counters) registryFailed() { c.update(func(s *Stats) { s.RegistryFailures++ }) }
+func (c *counters) registryFailed() { c.update(func(s *engineparts.Stats) { s.RegistryFailures++ }) }
 
-func (c *counters) planned(duration time.Duration, cluster ClusterStats) {
-	c.update(func(s *Stats) {
-		s.PlanTime.observe(duration)
+func (c *counters) planned(duration time.Duration, cluster engineparts.ClusterStats) {
+	c.update(func(s *engineparts.Stats) {
+		s.PlanTime.Observe(duration)
 		s.Cluster = cluster
 	})
 }
 
 // wrote records the result of writing one step.
 func (c *counters) wrote(step schedule.Step, duration time.Duration, err error) {
-	c.update(func(s *Stats) {
-		s.WriteTime.observe(duration)
+	c.update(func(s *engineparts.Stats) {
+		s.WriteTime.Observe(duration)
 		if step.To != "" {
-			s.Placed.add(err)
+			countWrite(&s.Placed, err)
 		}
 		if step.From == "" {
 			return
 		}
-		if s.Evicted.add(err); err == nil {
+		if countWrite(&s.Evicted, err); err == nil {
 			if s.Evictions == nil {
 				s.Evictions = map[schedule.Code]uint64{}
 			}
@@ -138,7 +77,7 @@ func (c *counters) wrote(step schedule.Step, duration time.Duration, err error) 
 	})
 }
 
-func (w *Writes) add(err error) {
+func countWrite(w *engineparts.Writes, err error) {
 	switch {
 	case err == nil:
 		w.Done++
@@ -149,8 +88,8 @@ func (w *Writes) add(err error) {
 	}
 }
 
-func clusterStats(p schedule.Plan, machines []record.Machine, missing int) ClusterStats {
-	stats := ClusterStats{
+func clusterStats(p schedule.Plan, machines []record.Machine, missing int) engineparts.ClusterStats {
+	stats := engineparts.ClusterStats{
 		Machines: map[schedule.MachineState]int{},
 		Missing:  missing,
 		Placed:   p.Stats.Kept + p.Stats.New + p.Stats.Moved,

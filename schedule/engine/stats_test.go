@@ -6,15 +6,17 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // runLeader starts an engine in a cluster of two machines, m1 with 1 CPU and m2 with 2
 // CPUs, and calls steps. It returns the counters after the engine has ended.
-func runLeader(t *testing.T, opts schedule.Options, steps func(t *testing.T, w *world, e *engine.Engine)) engine.Stats {
+func runLeader(t *testing.T, opts schedule.Options, steps func(t *testing.T, w *world, e *engine.Engine)) engineparts.Stats {
 	var e *engine.Engine
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -30,7 +32,7 @@ func runLeader(t *testing.T, opts schedule.Options, steps func(t *testing.T, w *
 		synctest.Wait()
 		steps(t, w, e)
 	})
-	return e.Stats()
+	return friend.Of(e).Stats()
 }
 
 func TestStatsTellOfTheClusterWhileTheEngineLeads(t *testing.T) {
@@ -43,7 +45,7 @@ func TestStatsTellOfTheClusterWhileTheEngineLeads(t *testing.T) {
 		launch(t, w.reg, "d.service", "MachineMetadata=disk=ssd")
 		must(t, w.reg.SetMachineState(t.Context(), "m2", schedule.Draining))
 		synctest.Wait()
-		s := e.Stats()
+		s := friend.Of(e).Stats()
 		if s.LeaderSince.IsZero() || s.Elections != 1 || s.PlanTime.Count == 0 {
 			t.Errorf("leading: got %+v", s)
 		}
@@ -104,7 +106,7 @@ func TestStatsCountFailures(t *testing.T) {
 		launch(t, w.reg, "a.service")
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if s := e.Stats(); s.Placed != (engine.Writes{Done: 1, Failed: 3}) || s.Cluster.Placed != 1 {
+		if s := friend.Of(e).Stats(); s.Placed != (engineparts.Writes{Done: 1, Failed: 3}) || s.Cluster.Placed != 1 {
 			t.Errorf("got %+v, want one placement done at the fourth attempt", s)
 		}
 	})

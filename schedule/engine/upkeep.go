@@ -18,12 +18,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// ImageSource pulls images on the machines of the cluster.
-type ImageSource interface {
-	// PullImages gets the latest images of a unit on a machine, or on any if the ID is empty.
-	PullImages(ctx context.Context, machineID string, u unit.Unit) (unit.Images, error)
-}
-
 // upkeep does the work of a leader for which no unit waits. It reads the cache of the leader. Each of its
 // three tasks has a goroutine:
 //
@@ -56,7 +50,7 @@ func (k *upkeep) run(ctx context.Context) {
 	defer tasks.Wait()
 	tasks.Go(func() { k.collect(ctx) })
 	tasks.Go(func() {
-		for k.Images != nil && wait.Sleep(ctx, wait.UntilBeat(24*time.Hour)) == nil {
+		for k.Host.Images != nil && wait.Sleep(ctx, wait.UntilBeat(24*time.Hour)) == nil {
 			k.update(ctx)
 		}
 	})
@@ -209,7 +203,7 @@ func (k *upkeep) update(ctx context.Context) {
 		maps.DeleteFunc(present, func(_ string, image unit.Image) bool { return !image.IsOwn() })
 		key := fmt.Sprint(u.Hash, u.Profile.Images, present)
 		if latest[key] == nil && err == nil {
-			latest[key], err = k.Images.PullImages(ctx, u.Machine, unit.Unit{Name: u.Name, File: u.File.WithImages(present)})
+			latest[key], err = k.Host.Images.PullImages(ctx, u.Machine, unit.Unit{Name: u.Name, File: u.File.WithImages(present)})
 		}
 		if err == nil {
 			err = k.rollOutImages(ctx, u, latest[key])

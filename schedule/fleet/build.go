@@ -32,7 +32,7 @@ type builder struct {
 
 // newBuilder returns nil if a built image could not reach the other machines, or could not be recorded.
 func (f *Fleet) newBuilder() backend.Builder {
-	if f.podman != nil && f.cfg.ShareImages && f.cfg.BuildStore != nil {
+	if f.podman != nil && f.cfg.Node.ShareImages && f.cfg.Node.BuildStore != nil {
 		return builder{f}
 	}
 	return nil
@@ -107,7 +107,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	if b.Source == "" {
 		return image, nil
 	}
-	return image, builds.AddSource(ctx, f.cfg.BuildStore, id, b.Source)
+	return image, builds.AddSource(ctx, f.cfg.Node.BuildStore, id, b.Source)
 }
 
 // withLoadedBases gets the loaded images that a Dockerfile names. It returns the flags of the build, and one for each of them.
@@ -141,7 +141,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {
 	all := map[string][]string{}
 	for _, id := range ids {
-		sources, err := builds.Sources(ctx, f.cfg.BuildStore, id)
+		sources, err := builds.Sources(ctx, f.cfg.Node.BuildStore, id)
 		if err != nil {
 			return nil, err
 		}
@@ -181,12 +181,12 @@ func (h *headedWriter) Write(p []byte) (int, error) {
 }
 
 func (f *Fleet) collectBuilds(ctx context.Context) {
-	if f.cfg.BuildStore == nil {
+	if f.cfg.Node.BuildStore == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := builds.Collect(ctx, f.cfg.BuildStore, f.cfg.records().OwnImages); err != nil {
+	if err := builds.Collect(ctx, f.cfg.Node.BuildStore, f.cfg.records().OwnImages); err != nil {
 		f.cfg.Logger.Debug("failed to delete the old records of builds, retrying", "err", err)
 	}
 }

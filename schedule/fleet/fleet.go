@@ -37,16 +37,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
@@ -75,8 +77,6 @@ type Config struct {
 	Runner unit.Runner
 	// Systemd configures the default Runner.
 	Systemd systemd.Config
-	// Overlay lets the default Runner connect containers across machines. Default: none.
-	Overlay *quadlet.Overlay
 	// SecretsDir gets the secrets of the loaded units, see [agent.Config]. Default: a directory in
 	// Systemd.Dir, and none for another Runner.
 	SecretsDir string
@@ -88,21 +88,12 @@ type Config struct {
 	Heal bool
 	// DisableEngine keeps this machine from scheduling units.
 	DisableEngine bool
-	// DisableAgent keeps this machine out of the registry, so it runs no units.
-	DisableAgent bool
 	// Token must be in each request over TCP, and is sent to other machines. Default: none.
 	Token string
 	// TLS is for requests to other machines. Default: the system's certificate authorities.
 	TLS *tls.Config
-	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
-	MoveVolumes bool
-	// ShareImages lets this machine get images from the others. All machines must serve [Fleet.Images]. It needs
-	// the default Runner. Default: off, so an image without a registry runs only on the machine that has it.
-	ShareImages bool
-	// BuildStore keeps what each image was built from. With it and ShareImages, this machine builds images.
-	// Default: each machine builds the images of its units at their start.
-	BuildStore kv.Store
-	// Node is opaque. Package node sets it. Default: units with Copies= fail to load, and a boot needs a quorum.
+	// Node is opaque. Package node sets it. Default: volumes and images do not travel between machines, units with
+	// Copies= fail to load, and a boot needs a quorum.
 	Node nodeparts.Config
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
@@ -127,7 +118,7 @@ type Fleet struct {
 	engine   *engine.Engine
 	api      *api.Server
 	copier   *transfer.Copier
-	peers    *http.Client    // for the images of other machines; nil without Config.ShareImages
+	peers    *http.Client    // for the images of other machines; nil without Config.Node.ShareImages
 	services *systemd.Runner // nil with the caller's Runner
 
 	containers unit.Containers // Config.Runner, or nil if it runs no containers
@@ -185,40 +176,30 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.containers, _ = cfg.Runner.(unit.Containers)
 	f.podman, _ = cfg.Runner.(*quadlet.Runner)
-	if cfg.ShareImages {
+	if cfg.Node.ShareImages {
 		f.peers = &http.Client{Transport: transport}
 		if f.podman != nil {
 			friend.Of(f.podman).Images().UsePeers(f.peerURLs, f.peers)
 		}
 	}
 	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)
-	var keeper agent.Pool
 	if cfg.Node.Pool != nil {
 		if err := f.openPool(ctx, transport); err != nil {
 			return err
 		}
-		keeper = f.keeper
-	}
-	var copier agent.Copier
-	if cfg.MoveVolumes {
-		copier = f.copier
-	}
-	var fencer unit.Fencer
-	if f.services != nil {
-		fencer = f.services
 	}
 	f.agent, err = agent.New(agent.Config{
-		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
-		StateFile: cfg.Node.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Node.Facts, Connections: cfg.Node.Connections,
-		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.Node.PrivateConnections, Leases: cfg.Node.Leases,
-		AwaitLastInstance: cfg.Node.AwaitLastInstance,
-		Barrier:           f.barrier,
-		CheckSlice:        func() string { return f.confinement().Slice },
+		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, SecretsDir: cfg.SecretsDir, Logger: log,
+		Host: f.agentParts(),
 	})
 	if err != nil {
 		return err
 	}
-	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Visits: cfg.Node.Visits, Logger: log}); err != nil {
+	f.engine, err = engine.New(engine.Config{
+		Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Journal: f, Logger: log,
+		Host: engineparts.Config{Registration: friend.Of(f.agent).Registration, Images: puller{f}, Visits: cfg.Node.Visits},
+	})
+	if err != nil {
 		return err
 	}
 	metrics := prometheus.NewRegistry()
@@ -230,19 +211,40 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f,
-		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Node.Findings, Executor: executor{f}, Logger: log,
+		Token: cfg.Token, Ready: f.Joined(), Executor: executor{f}, Logger: log,
 		Backend: backend.Sources{
 			Images:   puller{f},
 			Builder:  f.newBuilder(),
 			Runner:   cfg.Runner,
 			Archives: archiver{f},
 			Backups:  backupLister{f},
+			Findings: cfg.Node.Findings,
+			Outdated: f.findOutdated,
 		},
-		Loader:   imageLoader{f},
-		Outdated: outdated.Source(f.findOutdated),
-		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
+		Loader:  imageLoader{f},
+		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err
+}
+
+// agentParts completes Config.Node.Agent. Call it after openPool.
+func (f *Fleet) agentParts() agentparts.Config {
+	parts := f.cfg.Node.Agent
+	parts.JobsDir = f.jobsDir
+	parts.TimersDir = f.timersDir
+	parts.Conditions = f.hostConditions
+	parts.Barrier = f.barrier
+	parts.CheckSlice = func() string { return f.confinement().Slice }
+	if f.cfg.Node.Pool != nil {
+		parts.Pool = f.keeper
+	}
+	if f.cfg.Node.MoveVolumes {
+		parts.Copier = f.copier
+	}
+	if f.services != nil {
+		parts.Fencer = f.services
+	}
+	return parts
 }
 
 func (f *Fleet) openSystemd(ctx context.Context) (err error) {
@@ -258,7 +260,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Address: cfg.Machine.PublicIP})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Node.Overlay, Address: cfg.Machine.PublicIP})
 	return err
 }
 
@@ -270,7 +272,7 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 	if f.services != nil {
 		go session.EndOrphans(f.cfg.Machine.ID) // a process on a hung disk can block it
 	}
-	if f.cfg.DisableAgent {
+	if f.cfg.Node.DisableAgent {
 		tasks.Go(func() error { <-ctx.Done(); return nil })
 	} else {
 		tasks.Go(func() error { return f.agent.Run(ctx) })
@@ -290,9 +292,9 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 }
 
 // Joined returns a channel that is closed when Run has registered the machine. Until then the API
-// responds with status 503. With Config.DisableAgent, the channel is closed from the start.
+// responds with status 503.
 func (f *Fleet) Joined() <-chan struct{} {
-	if f.cfg.DisableAgent {
+	if f.cfg.Node.DisableAgent {
 		closed := make(chan struct{})
 		close(closed)
 		return closed
@@ -303,18 +305,18 @@ func (f *Fleet) Joined() <-chan struct{} {
 // Stalled returns an error while the agent hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
 func (f *Fleet) Stalled() error { return f.agent.Stalled() }
 
-// LastOutdated is [agent.Agent.LastOutdated]. With Config.DisableAgent, it is zero.
+// LastOutdated is that of the agent. With Config.Node.DisableAgent, it is zero.
 func (f plumbing) LastOutdated() time.Time {
-	if f.cfg.DisableAgent {
+	if f.cfg.Node.DisableAgent {
 		return time.Time{}
 	}
-	return f.agent.LastOutdated()
+	return friend.Of(f.agent).LastOutdated()
 }
 
 func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
 	found := map[string]string{}
 	if f.cfg.Node.Outdated != nil {
-		others, err := f.cfg.Node.Outdated.Outdated(ctx)
+		others, err := f.cfg.Node.Outdated(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -335,7 +337,7 @@ func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
 
 // Err returns an error while the published states of this machine are out of date: the agent hangs, or
 // systemd or Podman does not answer.
-func (f *Fleet) Err() (err error) {
+func (f plumbing) Err() (err error) {
 	if f.services != nil {
 		_, err = f.services.States(context.Background()) // does not wait
 	}
@@ -345,8 +347,10 @@ func (f *Fleet) Err() (err error) {
 	return cmp.Or(err, f.Stalled())
 }
 
-// Conditions is [agent.Agent.Conditions].
-func (f plumbing) Conditions(ctx context.Context) record.Conditions { return f.agent.Conditions(ctx) }
+// Conditions is that of the agent.
+func (f plumbing) Conditions(ctx context.Context) record.Conditions {
+	return friend.Of(f.agent).Conditions(ctx)
+}
 
 func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	all := record.Conditions{}
@@ -358,8 +362,8 @@ func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 	if f.poolIsDeleted.Load() {
 		all[record.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"
 	}
-	if f.cfg.Node.Conditions != nil {
-		maps.Copy(all, f.cfg.Node.Conditions(ctx))
+	if f.cfg.Node.Agent.Conditions != nil {
+		maps.Copy(all, f.cfg.Node.Agent.Conditions(ctx))
 	}
 	return all
 }
@@ -367,12 +371,9 @@ func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 // API returns the server of the API, for a mux of your own.
 func (f *Fleet) API() *api.Server { return f.api }
 
-// VolumesPath is the route of [Fleet.Volumes], below Machine.Endpoint.
-const VolumesPath = transfer.Path
-
-// Volumes serves the files of the volumes that are moving away from this machine, and the snapshots of its pool.
-// It checks no credentials: serve it only behind mutual TLS.
-func (f *Fleet) Volumes() http.Handler {
+// Volumes serves the files of the volumes that are moving away from this machine, and the snapshots of its pool,
+// at [transfer.Path]. It checks no credentials: serve it only behind mutual TLS.
+func (f plumbing) Volumes() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Has("group") && f.keeper != nil {
 			f.keeper.ServeHTTP(w, r)
@@ -387,35 +388,35 @@ func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg
 
 // Forwards yields the private addresses of the running containers, and again after each change. With another Runner than
 // a [quadlet.Runner] it yields nothing.
-func (f plumbing) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
+func (f plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward] {
 	if f.podman != nil {
 		return friend.Of(f.podman).Forwards(ctx)
 	}
-	return func(func([]quadlet.Forward) bool) {}
+	return func(func([]containernet.Forward) bool) {}
 }
 
-// RunAlone is [agent.Agent.RunAlone].
-func (f plumbing) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
+// RunAlone is that of the agent.
+func (f plumbing) RunAlone(ctx context.Context) { friend.Of(f.agent).RunAlone(ctx) }
 
-// Resume is [agent.Agent.Resume].
-func (f plumbing) Resume(ctx context.Context) { f.agent.Resume(ctx) }
+// Resume is that of the agent.
+func (f plumbing) Resume(ctx context.Context) { friend.Of(f.agent).Resume(ctx) }
 
 // SetTimers replaces Config.TTL and Config.Interval. No unit restarts or moves for that.
 func (f plumbing) SetTimers(ttl, interval time.Duration) {
-	f.agent.SetTTL(ttl)
-	f.engine.SetInterval(interval)
+	friend.Of(f.agent).SetTTL(ttl)
+	friend.Of(f.engine).SetInterval(interval)
 }
 
-// WaitingAlone is [agent.Agent.WaitingAlone].
-func (f plumbing) WaitingAlone() []record.Finding { return f.agent.WaitingAlone() }
+// WaitingAlone is that of the agent.
+func (f plumbing) WaitingAlone() []record.Finding { return friend.Of(f.agent).WaitingAlone() }
 
-// ActiveUnits is [agent.Agent.ActiveUnits].
+// ActiveUnits is that of the agent.
 func (f plumbing) ActiveUnits(ctx context.Context) ([]record.Unit, error) {
-	return f.agent.ActiveUnits(ctx)
+	return friend.Of(f.agent).ActiveUnits(ctx)
 }
 
-// Withdraw is [agent.Agent.Withdraw].
-func (f plumbing) Withdraw(on bool) { f.agent.Withdraw(on) }
+// Withdraw is that of the agent.
+func (f plumbing) Withdraw(on bool) { friend.Of(f.agent).Withdraw(on) }
 
 // PreparePowerOff is [agent.Agent.PreparePowerOff]. The engine and the API keep running.
 func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.PreparePowerOff(ctx) }

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -31,12 +32,9 @@ const (
 	keeperInterval = 5 * time.Minute
 )
 
-// ImagesPath is the route of [Fleet.Images], below Machine.Endpoint.
-const ImagesPath = "/strake/v1/image"
-
 // Images hands the images of this machine to the others, with GET and POST. PUT makes it get one from them.
 // It checks no credentials: serve it only behind mutual TLS.
-func (f *Fleet) Images() http.Handler {
+func (f plumbing) Images() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case f.podman == nil:
@@ -71,7 +69,7 @@ func (f *Fleet) isSelf(m record.Machine) bool { return m.ID == f.cfg.Machine.ID 
 func (f *Fleet) peerURLs(ctx context.Context) (urls []string, _ error) {
 	machines, err := f.imageMachines(ctx)
 	for _, m := range slices.DeleteFunc(machines, f.isSelf) {
-		urls = append(urls, m.Endpoint+ImagesPath)
+		urls = append(urls, m.Endpoint+nodeparts.ImagesPath)
 	}
 	return urls, err
 }
@@ -150,7 +148,7 @@ func (f *Fleet) sendImage(ctx context.Context, m record.Machine, image unit.Imag
 	defer cancel()
 	for _, id := range image.IDs {
 		query := url.Values{"name": {image.Repository}, "id": {id}}
-		req, err := http.NewRequestWithContext(ctx, http.MethodPut, m.Endpoint+ImagesPath+"?"+query.Encode(), nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, m.Endpoint+nodeparts.ImagesPath+"?"+query.Encode(), nil)
 		if err != nil {
 			return err
 		}

@@ -29,7 +29,7 @@ const growInterval = 5 * time.Second
 
 func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error {
 	cfg := f.cfg
-	if f.podman == nil || !cfg.MoveVolumes {
+	if f.podman == nil || !cfg.Node.MoveVolumes {
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
 	f.pool = &pool.Pool{Dir: cfg.Node.Pool.Dir}
@@ -46,10 +46,10 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 			return r
 		},
 	})
-	f.cfg.Node.Facts = func(ctx context.Context) map[string]string {
+	f.cfg.Node.Agent.Facts = func(ctx context.Context) map[string]string {
 		facts := maps.Collect(maps.All(cfg.Machine.Facts))
-		if cfg.Node.Facts != nil {
-			facts = maps.Collect(maps.All(cfg.Node.Facts(ctx)))
+		if cfg.Node.Agent.Facts != nil {
+			facts = maps.Collect(maps.All(cfg.Node.Agent.Facts(ctx)))
 		}
 		var missing pool.MissingError
 		if errors.As(f.pool.Check(), &missing) {

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/nat"
-	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/dns"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -58,7 +58,7 @@ func (n *Node) awaitRemoval(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(agent.AloneAfter / 3):
+		case <-time.After(agentparts.AloneAfter / 3):
 		}
 		if _, err := n.cluster.PlanRecovery(ctx); errors.Is(errors.Join(err, n.cluster.Err()), cluster.ErrRemoved) {
 			return
@@ -71,7 +71,7 @@ func (n *Node) keepSubnet(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-time.After(agent.AloneAfter - 2*time.Second):
+	case <-time.After(agentparts.AloneAfter - 2*time.Second):
 	}
 	text, err := os.ReadFile(filepath.Join(n.cfg.Dir, lastSubnetFile))
 	if n.cfg.Network == nil || errors.Is(err, fs.ErrNotExist) {

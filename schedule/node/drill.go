@@ -147,7 +147,7 @@ func (n *Node) confine() error {
 	return nil
 }
 
-// barrier is agent.Config.Barrier.
+// barrier is agentparts.Config.Barrier.
 func (d *drill) barrier(u unit.Unit) string {
 	if err := d.lack.Load(); err != nil {
 		return fmt.Sprint("the drill cannot keep the units of this machine from the outside: ", *err)

@@ -25,11 +25,11 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/server"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/nodeparts"
-	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
@@ -182,29 +182,29 @@ func (n *Node) openUnits(ctx context.Context) error {
 	leases, _ := n.Store().(kv.Leaser) // it is one
 	cfg := fleet.Config{
 		Registry: (*registry.Registry)(n.registry), Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
-		Interval: timers.engineInterval(), Heal: !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true,
-		DisableAgent: self.Witness, DisableEngine: self.Witness,
-		BuildStore: n.Store(),
+		Interval: timers.engineInterval(), Heal: !n.cfg.DisableHealing, DisableEngine: self.Witness,
 		Node: nodeparts.Config{
-			StateFile:  filepath.Join(n.cfg.Dir, assignmentFile),
-			Leases:     leases,
-			Pool:       n.poolConfig(),
-			Conditions: n.conditions,
-			Findings:   n.Client,
-			Outdated:   outdated.Source(n.findOutdated),
+			Agent:        agentparts.Config{StateFile: filepath.Join(n.cfg.Dir, assignmentFile), Leases: leases, Conditions: n.conditions},
+			DisableAgent: self.Witness,
+			MoveVolumes:  true,
+			ShareImages:  true,
+			BuildStore:   n.Store(),
+			Pool:         n.poolConfig(),
+			Findings:     n.Client,
+			Outdated:     n.findOutdated,
 		},
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(collectFindings)},
 	}
 	if n.cfg.Services {
-		cfg.Node.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
+		cfg.Node.Agent.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
 		cfg.Node.Visits = visitSource{n.Client}
-		cfg.Node.Connections = n.router.Connections
-		cfg.Node.PrivateConnections = router.PrivateConnections
-		cfg.Node.AwaitLastInstance = n.router.AwaitLastInstance
+		cfg.Node.Agent.Connections = n.router.Connections
+		cfg.Node.Agent.PrivateConnections = router.PrivateConnections
+		cfg.Node.Agent.AwaitLastInstance = n.router.AwaitLastInstance
 	}
 	if n.cfg.Systemd != nil {
-		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
+		cfg.Systemd, cfg.Node.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
 	} else if cfg.Runner == nil {
 		n.processes, err = process.Open(ctx, process.Config{Dir: filepath.Join(n.cfg.Dir, "units"), MachineID: self.ID, Hostname: self.Name, Logger: n.cfg.Logger})
 		if err != nil {

@@ -162,7 +162,7 @@ func (c *Config) parts() []part {
 			name: partDrill, on: c.ownsHost(), run: (*Node).keepConfined, remove: removeConfinement,
 			advice: "A drill needs nftables, cgroup v2, and Linux 5.13 or newer.",
 		},
-		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
+		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return friend.Of(n.units).Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "ports of databases", on: c.ownsHost() && hasUnits, run: (*Node).lookAtListeners, again: beat(2 * hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},

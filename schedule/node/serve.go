@@ -18,7 +18,8 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
@@ -80,9 +81,9 @@ func (n *Node) handler() http.Handler {
 	if n.cfg.Services {
 		mux.Handle("POST "+router.HandoverPath, n.id.Require(http.HandlerFunc(n.router.ServeHandover)))
 	}
-	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
+	mux.Handle("GET "+transfer.Path, n.id.Require(friend.Of(n.units).Volumes()))
 	for _, method := range []string{"GET ", "POST ", "PUT "} {
-		mux.Handle(method+fleet.ImagesPath, n.id.Require(n.units.Images()))
+		mux.Handle(method+nodeparts.ImagesPath, n.id.Require(friend.Of(n.units).Images()))
 	}
 	return mux
 }

@@ -93,7 +93,7 @@ type fullReport struct {
 	diagnosis.Details
 }
 
-// Findings implements [api.FindingSource] with Status.
+// Findings returns those of [Client.Status], as [api.Client.Findings] does.
 func (c *Client) Findings(ctx context.Context) ([]record.Finding, error) {
 	s, err := c.Status(ctx)
 	return s.Findings(), err

@@ -9,31 +9,13 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// Overlay lets a Runner run containers whose .network file has Driver=overlay. They join the Podman
-// network with the machine's subnet, and look up short names below Domain. The Runner reports their
-// addresses in [unit.State], from which the DNS server of a node answers. Only DNS and Subnet are optional.
-type Overlay struct {
-	// Domain is the domain of the cluster, such as "strake.internal".
-	Domain string
-	// Range returns the addresses of the overlay on all machines.
-	Range func() (netip.Prefix, error)
-	// Define creates or updates a Podman network with the subnet of this machine. It fails if
-	// containers would not be able to use the network or the names.
-	Define func(network string) error
-	// DNS is the IPv4 address of the cluster's DNS server on this machine. It gets the queries that services of
-	// Compose send to 127.0.0.11, see [ResolverClient]. Default: these find only the containers of one machine.
-	DNS netip.AddrPort
-	// Subnet returns the IPv4 subnet of this machine. Each container on a bridge gets a private address from it,
-	// see Forwards. Default: none does.
-	Subnet func() (netip.Prefix, error)
-}
-
-func (o *Overlay) check() error {
+func checkOverlay(o *containernet.Overlay) error {
 	if o != nil && (!podman.IsDomain(strings.TrimSuffix(o.Domain, ".")) || o.Range == nil || o.Define == nil) {
 		return fmt.Errorf("quadlet config: Overlay needs Range, Define and a valid Domain, and has the domain %q", o.Domain)
 	}
@@ -90,7 +72,7 @@ func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
 		return
 	}
 	if q.addressOf != main.MainPID {
-		addr, err := r.cfg.Overlay.addressBelow(main.MainPID)
+		addr, err := addressBelow(r.cfg.Overlay, main.MainPID)
 		if err != nil {
 			if main.IsActive() && s.Warning == "" { // before that, the container may not exist yet
 				s.WarningCode = code.UnitNoNames
@@ -104,7 +86,7 @@ func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
 }
 
 // addressBelow returns the address of the container that a conmon process watches.
-func (o *Overlay) addressBelow(conmon int) (netip.Addr, error) {
+func addressBelow(o *containernet.Overlay, conmon int) (netip.Addr, error) {
 	all, err := o.Range()
 	if err != nil {
 		return netip.Addr{}, err

@@ -12,22 +12,12 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
-
-// Forward leads ports of a private address to a container, see [unit.State].
-//
-// The container keeps its own networks. A second network would open all its ports, and change its routes and names.
-// A port of the machine would clash with the same port of another container, and a name cannot tell a port.
-type Forward struct {
-	// Addr is the private address, and To the address of the container on one of its bridges.
-	Addr, To netip.Addr
-	// TCP and UDP map ports of Addr to ports of To.
-	TCP, UDP map[uint16]uint16
-}
 
 // privatePorts are the ports of a Forward that the files of a unit name.
 type privatePorts struct {
@@ -103,9 +93,9 @@ const (
 
 // Forwards yields the Forwards of all running containers until ctx ends. The caller puts them into the kernel. It
 // yields after each change and at least every two seconds, so the caller can repair its rules. Only one loop may run.
-func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]Forward] {
-	return func(yield func([]Forward) bool) {
-		var last []Forward
+func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward] {
+	return func(yield func([]containernet.Forward) bool) {
+		var last []containernet.Forward
 		var due time.Time
 		for ctx.Err() == nil {
 			delay := wait.UntilBeat(forwardInterval)
@@ -131,7 +121,7 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]Forward] {
 	}
 }
 
-func (r *Runner) forwards(states []unit.State) (all []Forward, hasYoung bool) {
+func (r *Runner) forwards(states []unit.State) (all []containernet.Forward, hasYoung bool) {
 	for _, s := range states {
 		q := r.quadlet(s.Name)
 		if q == nil || !s.Private.IsValid() {
@@ -141,7 +131,7 @@ func (r *Runner) forwards(states []unit.State) (all []Forward, hasYoung bool) {
 		if !run.addr.IsValid() { // the next run has just begun
 			continue
 		}
-		f := Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
+		f := containernet.Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
 		if !ports.IsClosed {
 			hasYoung = hasYoung || time.Since(run.began) < youth
 			for _, port := range r.listenersOf(q, run) {

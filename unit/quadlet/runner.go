@@ -30,6 +30,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
@@ -59,8 +60,8 @@ type Config struct {
 	// Patience is how long a method waits for Podman. Load and Prepare then fail for that unit with
 	// [unit.ErrInProgress], and go on with the others. Default: they wait, up to 30 seconds for each call.
 	Patience time.Duration
-	// Overlay connects containers across machines. Default: Load refuses networks with Driver=overlay.
-	Overlay *Overlay
+	// Overlay is opaque. Package node sets it. Default: Load refuses networks with Driver=overlay.
+	Overlay *containernet.Overlay
 	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
 	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
 	Address netip.Addr
@@ -131,7 +132,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	if cfg.Runner == nil {
 		return nil, errors.New("quadlet config: Runner is missing")
 	}
-	if err := cfg.Overlay.check(); err != nil {
+	if err := checkOverlay(cfg.Overlay); err != nil {
 		return nil, err
 	}
 	cfg.Dir = cmp.Or(cfg.Dir, DefaultDir)

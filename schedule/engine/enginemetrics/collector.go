@@ -36,33 +36,28 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Source returns the counters of an engine. An engine.Engine is a Source.
-type Source interface {
-	Stats() engine.Stats
-}
-
-var _ Source = (*engine.Engine)(nil)
-
 // Collector is a prometheus.Collector for one engine.
-type Collector struct{ source Source }
+type Collector struct{ stats func() engineparts.Stats }
 
 var _ prometheus.Collector = Collector{}
 
 // New returns the collector of an engine. The metrics have no label for the engine. If a
 // process has several engines, add such a label with prometheus.WrapRegistererWith.
-func New(source Source) Collector { return Collector{source} }
+func New(e *engine.Engine) Collector { return Collector{friend.Of(e).Stats} }
 
 // Describe sends nothing, because the values of the labels are not known in advance.
 func (Collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect sends the current values of all metrics.
 func (c Collector) Collect(out chan<- prometheus.Metric) {
-	stats, m := c.source.Stats(), metrics{out}
+	stats, m := c.stats(), metrics{out}
 	m.engine(stats)
 	m.fleet(stats)
 	if !stats.LeaderSince.IsZero() {
@@ -90,11 +85,11 @@ func (m metrics) gauge(name, help string, value float64, labels ...string) {
 	m.send(prometheus.GaugeValue, name, help, value, labels...)
 }
 
-func (m metrics) histogram(name, help string, h engine.Histogram) {
+func (m metrics) histogram(name, help string, h engineparts.Histogram) {
 	buckets, sum := make(map[float64]uint64, len(h.Buckets)), uint64(0)
 	for i, n := range h.Buckets[:len(h.Buckets)-1] {
 		sum += n
-		buckets[float64(engine.BucketLimit(i))/float64(time.Second)] = sum // Seconds() has a rounding error
+		buckets[float64(engineparts.BucketLimit(i))/float64(time.Second)] = sum // Seconds() has a rounding error
 	}
 	m.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, nil, nil), h.Count, h.Sum.Seconds(), buckets)
 }
@@ -106,7 +101,7 @@ var commonCauses = [...]schedule.Code{
 }
 
 // engine sends the metrics that every engine has.
-func (m metrics) engine(s engine.Stats) {
+func (m metrics) engine(s engineparts.Stats) {
 	leads := 0.0
 	if !s.LeaderSince.IsZero() {
 		leads = 1
@@ -117,7 +112,7 @@ func (m metrics) engine(s engine.Stats) {
 	m.counter("schedule_engine_registry_failures_total", "Failed reads of the registry by the leader.", s.RegistryFailures)
 	m.histogram("schedule_engine_plan_seconds", "Time to compute a plan.", s.PlanTime)
 	m.histogram("schedule_engine_write_seconds", "Time to write one step of a plan.", s.WriteTime)
-	for kind, w := range map[string]engine.Writes{"place": s.Placed, "evict": s.Evicted} {
+	for kind, w := range map[string]engineparts.Writes{"place": s.Placed, "evict": s.Evicted} {
 		for result, n := range map[string]uint64{"done": w.Done, "overtaken": w.Overtaken, "failed": w.Failed} {
 			m.counter("schedule_engine_writes_total", "Writes that place or evict a unit, by result. A move counts as both.", n, "type", kind, "result", result)
 		}
@@ -133,7 +128,7 @@ func (m metrics) engine(s engine.Stats) {
 }
 
 // cluster sends the metrics that only the leader has.
-func (m metrics) cluster(c engine.ClusterStats) {
+func (m metrics) cluster(c engineparts.ClusterStats) {
 	const machines, units = "schedule_engine_machines", "schedule_engine_units"
 	for _, state := range []schedule.MachineState{schedule.Open, schedule.Cordoned, schedule.Draining} {
 		m.gauge(machines, "Machines by state.", float64(c.Machines[state]), "state", record.FormatMachineState(state))
@@ -150,13 +145,13 @@ func (m metrics) cluster(c engine.ClusterStats) {
 }
 
 // fleet sends the metrics of fleet 1.0.
-func (m metrics) fleet(s engine.Stats) {
+func (m metrics) fleet(s engineparts.Stats) {
 	start := 0.0
 	if !s.LeaderSince.IsZero() {
 		start = float64(s.LeaderSince.UnixNano()) / float64(time.Second)
 	}
 	m.gauge("fleet_engine_leader_start_time", "Unix time at which this engine became leader; 0 if it does not lead.", start)
-	for kind, w := range map[string]engine.Writes{"attemptscheduleunit": s.Placed, "unscheduleunit": s.Evicted} {
+	for kind, w := range map[string]engineparts.Writes{"attemptscheduleunit": s.Placed, "unscheduleunit": s.Evicted} {
 		m.counter("fleet_engine_task_count_total", "Writes that schedule or unschedule a unit.", w.Done+w.Overtaken+w.Failed, "type", kind)
 		m.counter("fleet_engine_task_failure_count_total", "Failed writes that schedule or unschedule a unit.", w.Overtaken+w.Failed, "type", kind)
 	}

@@ -1,4 +1,4 @@
-package enginemetrics_test
+package enginemetrics
 
 import (
 	"net/http/httptest"
@@ -11,20 +11,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/internal/engineparts"
 )
 
-// stats is a Source with fixed counters.
-type stats engine.Stats
-
-func (s stats) Stats() engine.Stats { return engine.Stats(s) }
-
 // scrape returns the metrics of an engine, without help texts and types.
-func scrape(t *testing.T, s engine.Stats) string {
+func scrape(t *testing.T, s engineparts.Stats) string {
 	t.Helper()
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(enginemetrics.New(stats(s)))
+	registry.MustRegister(Collector{func() engineparts.Stats { return s }})
 	answer := httptest.NewRecorder()
 	promhttp.HandlerFor(registry, promhttp.HandlerOpts{ErrorHandling: promhttp.HTTPErrorOnError}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
 	var lines []string
@@ -37,15 +31,15 @@ func scrape(t *testing.T, s engine.Stats) string {
 }
 
 func TestALeaderTellsWhatItHasDoneAndWhatItSees(t *testing.T) {
-	var took engine.Histogram
+	var took engineparts.Histogram
 	took.Buckets[0], took.Buckets[2], took.Buckets[len(took.Buckets)-1] = 3, 1, 1
 	took.Count, took.Sum = 5, 20*time.Second
-	s := engine.Stats{
+	s := engineparts.Stats{
 		LeaderSince: time.Unix(1500000000, 0), Elections: 2, LeasesLost: 1, RegistryFailures: 4,
 		PlanTime: took, WriteTime: took,
-		Placed: engine.Writes{Done: 10, Overtaken: 1, Failed: 2}, Evicted: engine.Writes{Done: 5, Failed: 3},
+		Placed: engineparts.Writes{Done: 10, Overtaken: 1, Failed: 2}, Evicted: engineparts.Writes{Done: 5, Failed: 3},
 		Evictions: map[schedule.Code]uint64{schedule.CodePreempted: 2, schedule.CodeMachineLost: 2, schedule.CodeConflict: 1},
-		Cluster: engine.ClusterStats{
+		Cluster: engineparts.ClusterStats{
 			Machines: map[schedule.MachineState]int{schedule.Open: 5, schedule.Draining: 1}, Missing: 1, Placed: 40, Blocked: 3,
 			Unplaced: map[schedule.Code]int{schedule.CodeResource: 2, schedule.CodeMetadata: 1},
 		},
@@ -60,7 +54,7 @@ func TestALeaderTellsWhatItHasDoneAndWhatItSees(t *testing.T) {
 }
 
 func TestAnEngineThatDoesNotLeadTellsNothingOfTheCluster(t *testing.T) {
-	got := scrape(t, engine.Stats{Cluster: engine.ClusterStats{Placed: 40}})
+	got := scrape(t, engineparts.Stats{Cluster: engineparts.ClusterStats{Placed: 40}})
 	for _, unwanted := range []string{"schedule_engine_machines", "schedule_engine_units", "schedule_engine_unplaced_units"} {
 		if strings.Contains(got, unwanted) {
 			t.Errorf("got %s, want none of it:\n%s", unwanted, got)

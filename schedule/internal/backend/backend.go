@@ -1,11 +1,12 @@
-// Package backend has the interfaces through which the server of the API reaches the images and disks of the
-// machines. A method without a comment has the contract of the method of api.Client with its name.
+// Package backend has the interfaces through which the server of the API reaches the images, disks and findings of
+// the machines. A method without a comment has the contract of the method of api.Client with its name.
 package backend
 
 import (
 	"context"
 	"io"
 
+	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -22,6 +23,10 @@ type Sources struct {
 	Archives VolumeArchiver
 	// Backups lists the backups of a volume group. Default: its recovery points have only the last one.
 	Backups BackupSource
+	// Findings is the source of api.Client.Findings. Default: such requests fail with status 501.
+	Findings FindingSource
+	// Outdated is asked before each read of states. Default: a state counts until it expires.
+	Outdated outdated.Source
 }
 
 // ImageSource pulls images on the machines of the cluster.
@@ -64,4 +69,10 @@ type VolumeCreator interface {
 type BackupSource interface {
 	// Backups returns a point for each backup that a restore of the group may take.
 	Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error)
+}
+
+// FindingSource knows what is wrong in the cluster.
+type FindingSource interface {
+	// Findings returns the list for api.Client.Findings.
+	Findings(ctx context.Context) ([]record.Finding, error)
 }

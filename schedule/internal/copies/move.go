@@ -11,7 +11,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Copy does the tasks of the target of a move, see record.GroupMove. It implements agent.Copier.
+// Copy does the tasks of the target of a move, see record.GroupMove. It implements agentparts.Copier.
 func (k *Keeper) Copy(ctx context.Context, m record.Move, progress func(record.MoveProgress)) error {
 	report := func(bytes int64) { progress(record.MoveProgress{Done: bytes}) }
 	switch procedure.StepOf(m).Task {

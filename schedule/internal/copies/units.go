@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Check implements agent.Pool.
+// Check implements agentparts.Pool.
 func (k *Keeper) Check(ctx context.Context, volumes []unit.Volume) error {
 	return k.Disk.MakeRoom(ctx, volumes)
 }
@@ -27,7 +27,7 @@ func (k *Keeper) Accept(ctx context.Context, volumes []unit.Volume) error {
 	return k.Disk.Accept(ctx, volumes)
 }
 
-// Arrange implements agent.Pool. A volume of another group first leaves that one.
+// Arrange implements agentparts.Pool. A volume of another group first leaves that one.
 func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want record.VolumeGroup) error {
 	return k.locked(ctx, "", func() error { // two units must not both begin their group
 		for _, v := range slices.SortedFunc(slices.Values(want.Volumes), func(a, b unit.Volume) int { return strings.Compare(a.Name, b.Name) }) {
@@ -132,7 +132,7 @@ func (k *Keeper) release(ctx context.Context, id string, v unit.Volume) error {
 	})
 }
 
-// Attach implements agent.Pool.
+// Attach implements agentparts.Pool.
 func (k *Keeper) Attach(ctx context.Context, live string, v unit.Volume, isAlone bool) (fault, err error) {
 	s := parse(live)
 	attach := func(g record.VolumeGroup) error {
@@ -152,7 +152,7 @@ func (k *Keeper) Attach(ctx context.Context, live string, v unit.Volume, isAlone
 	return fault, err
 }
 
-// Shows implements agent.Pool.
+// Shows implements agentparts.Pool.
 func (k *Keeper) Shows(ctx context.Context, live string, v unit.Volume) error {
 	return k.Disk.Shows(ctx, live, v)
 }

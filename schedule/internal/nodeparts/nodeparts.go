@@ -4,36 +4,42 @@ package nodeparts
 import (
 	"context"
 	"io"
-	"net/netip"
 	"time"
 
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
+	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Config connects the agent, the engine and the API with the other parts of a node. All fields are optional.
 type Config struct {
-	// StateFile and Leases are those of agent.Config.
-	StateFile string
-	Leases    kv.Leaser
+	// Agent is for the agent. Package fleet sets the fields for the Runner, the volumes and the Confinement, and adds
+	// its own facts and conditions.
+	Agent agentparts.Config
+	// DisableAgent keeps this machine out of the registry, so it runs no units.
+	DisableAgent bool
+	// Overlay lets the default Runner connect containers across machines. Default: none.
+	Overlay *containernet.Overlay
+	// MoveVolumes lets volumes move to this machine. All machines must serve their Volumes. Default: off.
+	MoveVolumes bool
+	// ShareImages lets this machine get images from the others. All machines must serve their Images. It needs
+	// the default Runner. Default: off, so an image without a registry runs only on the machine that has it.
+	ShareImages bool
+	// BuildStore keeps what each image was built from. With it and ShareImages, this machine builds images.
+	// Default: each machine builds the images of its units at their start.
+	BuildStore kv.Store
 	// Pool keeps the volumes of units with Copies=. The node must also call RunPool. Default: such units fail to load.
 	Pool *Pool
-	// Facts, Conditions and Connections are those of agent.Config. Package fleet adds a failure of Podman.
-	Facts       func(context.Context) map[string]string
-	Conditions  func(context.Context) record.Conditions
-	Connections func(ctx context.Context, port uint16) (int, error)
-	// PrivateConnections and AwaitLastInstance are those of agent.Config.
-	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
-	AwaitLastInstance  func(ctx context.Context, name string, routes []unit.Route) error
-	// Visits is that of engine.Config.
+	// Visits is that of engineparts.Config.
 	Visits sitecheck.VisitSource
-	// Findings is that of [api.ServerConfig].
-	Findings api.FindingSource
-	// Outdated is like the field of [api.ServerConfig], for the other machines. Package fleet adds this machine.
-	Outdated api.OutdatedSource
+	// Findings is that of [backend.Sources].
+	Findings backend.FindingSource
+	// Outdated is like the field of [backend.Sources], for the other machines. Package fleet adds this machine.
+	Outdated outdated.Source
 }
 
 // Pool turns on the options Copies= and Failover=. It needs root, the default Runner and MoveVolumes.
@@ -55,6 +61,9 @@ type Confinement struct {
 	Slice string
 	// BuildBridge is the Bridge of the options of a build.
 	BuildBridge string
-	// Barrier is that of agent.Config.
+	// Barrier is that of agentparts.Config.
 	Barrier func(unit.Unit) string
 }
+
+// ImagesPath is the route at which a machine serves its Images, below Machine.Endpoint.
+const ImagesPath = "/strake/v1/image"

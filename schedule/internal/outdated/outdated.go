@@ -37,11 +37,9 @@ func Await(ctx context.Context, ask func() string) string {
 	}
 }
 
-// Source makes a function an api.OutdatedSource.
+// Source asks machines whether the store has their current states. It returns a [record.UnitState.Outdated] for each
+// machine that does not confirm them, by ID.
 type Source func(context.Context) (map[string]string, error)
-
-// Outdated calls the function.
-func (s Source) Outdated(ctx context.Context) (map[string]string, error) { return s(ctx) }
 
 // Machines has the reason for each machine with outdated states, by ID.
 type Machines map[string]string

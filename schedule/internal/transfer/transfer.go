@@ -39,7 +39,7 @@ const Path = "/strake/v1/volume"
 // silenceLimit ends a request whose source sends nothing. The source first lists all files.
 const silenceLimit = 5 * time.Minute
 
-// Copier is both ends of a transfer on one machine. It implements agent.Copier.
+// Copier is both ends of a transfer on one machine. It implements agentparts.Copier.
 type Copier struct {
 	reg        *recordstore.Registry
 	runner     unit.Runner

@@ -41,7 +41,7 @@ type Details struct {
 	MTU int `json:",omitempty"`
 	// Removed is true if the machine knows that it was removed from the cluster.
 	Removed bool `json:",omitempty"`
-	// CurrentFor is the time since agent.Agent.LastOutdated. It is nil on a witness.
+	// CurrentFor is the time since the LastOutdated of the agent. It is nil on a witness.
 	CurrentFor *time.Duration   `json:",omitempty"`
 	Sites      sitecheck.Report `json:",omitzero"`
 }

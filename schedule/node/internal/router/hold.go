@@ -47,7 +47,7 @@ func (h *https) logEndedHolds(last, next *httpsState) {
 	}
 }
 
-// AwaitLastInstance is agent.Config.AwaitLastInstance.
+// AwaitLastInstance is agentparts.Config.AwaitLastInstance.
 func (r *Router) AwaitLastInstance(ctx context.Context, name string, routes []unit.Route) error {
 	err := awaitQuickly(ctx, func() bool { return r.current().IsOnlyBackend(name, r.cfg.Self.ID, routes) })
 	https := r.https.wanted.Load()

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // privateAddresses has the private addresses of the containers on the other machines.
@@ -54,7 +54,7 @@ func (p *privateAddresses) all() (all []netip.Addr) {
 	return all
 }
 
-// PrivateConnections is agent.Config.PrivateConnections.
+// PrivateConnections is agentparts.Config.PrivateConnections.
 func PrivateConnections(ctx context.Context, addr netip.AddrPort) (int, error) {
 	count, err := balance.ServerConnections(ctx, addr)
 	if err != nil {
@@ -73,7 +73,7 @@ func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, erro
 
 // Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
 // and the address of its tunnel. Only one goroutine may call it.
-func (r *Router) Forward(own []quadlet.Forward, active []record.Unit, tunnel netip.Addr) error {
+func (r *Router) Forward(own []containernet.Forward, active []record.Unit, tunnel netip.Addr) error {
 	p := privatenet.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
 		p.Forwards = append(p.Forwards, privatenet.Forward(f))

@@ -269,7 +269,7 @@ func (r *Router) apply(t traffic.Table) error {
 	return r.balancer.Set(ports)
 }
 
-// Connections is agent.Config.Connections.
+// Connections is agentparts.Config.Connections.
 func (r *Router) Connections(ctx context.Context, port uint16) (int, error) {
 	count, err := balance.ServerConnections(ctx, netip.AddrPortFrom(r.cfg.Self.Addr, port))
 	if err != nil {
