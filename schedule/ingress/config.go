@@ -15,6 +15,8 @@ import (
 	"sync"
 	"text/template"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 //go:embed haproxy.cfg.tmpl
@@ -84,7 +86,7 @@ func newConfig(cfg ProxyConfig, r Routes, public []netip.AddrPort, previous func
 		if len(text) == 0 {
 			return
 		}
-		_, bundle, err := parseBundle(name, text)
+		_, bundle, err := hostcert.ParseBundle(name, text)
 		if err != nil {
 			problems.add(name, err)
 			bundle = previous(name)
@@ -295,7 +297,7 @@ func siteOfBackend(backend string) (string, bool) {
 	backend = strings.TrimPrefix(backend, streamPrefix)
 	key, ok := strings.CutPrefix(backend, backendPrefix)
 	if domain, isWildcard := strings.CutPrefix(key, "_."); isWildcard {
-		key = wildcard + domain
+		key = hostcert.Wildcard + domain
 	}
 	return strings.ReplaceAll(key, ":", "/"), ok
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // The requests of a Site with Hold wait in HAProxy:
@@ -170,7 +171,7 @@ func (m *master) replaceMap(ctx context.Context, file string, lines []byte) erro
 	}
 	number, isPrepared := strings.CutPrefix(strings.TrimSpace(string(answer)), "New version created: ")
 	if !isPrepared {
-		return fmt.Errorf("HAProxy has answered %q", oneLine(string(answer)))
+		return fmt.Errorf("HAProxy has answered %q", hostcert.OneLine(string(answer)))
 	}
 	version := fmt.Sprintf("@%s %s", number, file)
 	var commands []string
@@ -181,7 +182,7 @@ func (m *master) replaceMap(ctx context.Context, file string, lines []byte) erro
 		if answer, err = m.query(ctx, command); err != nil {
 			return err
 		}
-		if refusal := oneLine(string(answer)); refusal != "" {
+		if refusal := hostcert.OneLine(string(answer)); refusal != "" {
 			return fmt.Errorf("HAProxy has answered %q", refusal)
 		}
 	}

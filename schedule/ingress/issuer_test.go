@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 )
 
 // secrets keeps secrets in a store, without encryption.
@@ -70,7 +71,7 @@ func (s *secrets) List(ctx context.Context, prefix string) (map[string][]byte, e
 // cluster is a store, a machine that answers challenges, and the test CA Pebble.
 type cluster struct {
 	*machine
-	issuer  ingress.IssuerConfig
+	issuer  issuer.Config
 	secrets *secrets
 
 	transport http.RoundTripper
@@ -88,7 +89,7 @@ func newCluster(t *testing.T, lifetime time.Duration) *cluster {
 	need(t, "pebble")
 	store := memory.New()
 	c := &cluster{machine: newMachine(t), secrets: &secrets{store: store}}
-	c.issuer = ingress.IssuerConfig{
+	c.issuer = issuer.Config{
 		Email: "admin@shop.test", HTTPClient: &http.Client{Transport: c}, Secrets: c.secrets, Store: store, Key: "/orders",
 		AccountDelay: time.Millisecond, RetryDelay: 200 * time.Millisecond, Logger: logger(t),
 		Now: func() time.Time { return time.Now().Add(time.Duration(c.skew.Load())) },
@@ -108,7 +109,7 @@ func newCluster(t *testing.T, lifetime time.Duration) *cluster {
 	stop := c.runIssuer()
 	var thumbprint string
 	eventually(t, func() (err error) {
-		thumbprint, err = ingress.Thumbprint(t.Context(), c.secrets)
+		thumbprint, err = issuer.Thumbprint(t.Context(), c.secrets)
 		return want(thumbprint != "", "no thumbprint: %v", err)
 	})
 	stop()
@@ -177,7 +178,7 @@ func (c *cluster) on(prefix string, f func(*http.Request) (*http.Response, error
 }
 
 func (c *cluster) runIssuer(names ...string) (stop func()) {
-	issuer := ingress.NewIssuer(c.issuer)
+	issuer := issuer.New(c.issuer)
 	issuer.SetNames(names)
 	return background(c.t, issuer.Run)
 }
@@ -185,7 +186,7 @@ func (c *cluster) runIssuer(names ...string) (stop func()) {
 func (c *cluster) await(name, what string, ok func(ingress.Certificate) bool) (cert ingress.Certificate) {
 	c.t.Helper()
 	eventually(c.t, func() error {
-		all, err := ingress.Certificates(c.t.Context(), c.issuer, []string{name})
+		all, err := issuer.Certificates(c.t.Context(), c.issuer, []string{name})
 		check(c.t, err)
 		cert = all[0]
 		return want(ok(cert), "got %+v, want %s", cert, what)
@@ -361,7 +362,7 @@ func TestFailingNamesDoNotDelayOthers(t *testing.T) {
 		<-r.Context().Done()
 		return nil, r.Context().Err()
 	})
-	issuer := ingress.NewIssuer(c.issuer)
+	issuer := issuer.New(c.issuer)
 	issuer.SetNames([]string{"hanging.test"})
 	background(t, issuer.Run)
 	eventually(t, func() error { return want(len(hanging) > 0, "no order") })
@@ -441,7 +442,7 @@ func TestFirstOrderWaitsForTheProxies(t *testing.T) {
 		return nil, errors.New("connection refused")
 	})
 	const delay = time.Second
-	issuer := ingress.NewIssuer(ingress.IssuerConfig{
+	issuer := issuer.New(issuer.Config{
 		Directory: "https://127.0.0.1/dir", HTTPClient: &http.Client{Transport: c},
 		Secrets: &secrets{store: store}, Store: store, Key: "/orders", AccountDelay: delay,
 	})

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // master is a client of the socket of HAProxy's master process.
@@ -66,7 +67,7 @@ func (m *master) worker(ctx context.Context, timeout time.Duration) (w worker, e
 	case err != nil:
 		return w, err
 	case setting(answer, "Pid:") == "":
-		return w, fmt.Errorf("HAProxy has no worker that answers: %q", oneLine(string(answer)))
+		return w, fmt.Errorf("HAProxy has no worker that answers: %q", hostcert.OneLine(string(answer)))
 	}
 	w = worker{setting(answer, "description:"), map[string]bool{}, map[string]bool{}}
 	for line := range strings.Lines(string(answer)) {
@@ -198,7 +199,7 @@ func (m *master) processes(ctx context.Context) (processes, error) {
 		}
 	}
 	if p.master == "" {
-		return p, fmt.Errorf("HAProxy has not listed its processes: %q", oneLine(string(table)))
+		return p, fmt.Errorf("HAProxy has not listed its processes: %q", hostcert.OneLine(string(table)))
 	}
 	return p, nil
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // Proxy configures the HAProxy of one machine. It does not start or stop HAProxy. After each change, Run
@@ -473,10 +474,10 @@ func firstAlert(output string) string {
 		_, alert, found = strings.Cut(alert, ") : ")
 	}
 	if !found {
-		return oneLine(output)
+		return hostcert.OneLine(output)
 	}
 	alert, _, _ = strings.Cut(alert, "\n[")
-	return oneLine(alert)
+	return hostcert.OneLine(alert)
 }
 
 func writePrivate(path string, content []byte) error {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 	"github.com/strakeproject/strake/schedule/internal/readiness"
 )
 
@@ -40,7 +41,7 @@ func (p *Proxy) SetReady(ctx context.Context, d time.Duration) error {
 		}
 		answer, err := p.master.query(ctx, fmt.Sprintf("@1 set map %[1]s until %[2]s; @1 show map %[1]s", file, value))
 		if err == nil && !strings.Contains(string(answer), " until "+value+"\n") {
-			return fmt.Errorf("HAProxy has answered %q", oneLine(string(answer)))
+			return fmt.Errorf("HAProxy has answered %q", hostcert.OneLine(string(answer)))
 		}
 		return err
 	})

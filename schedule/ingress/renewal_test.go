@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 )
 
 // mockCA has renewal information, and refuses all orders. Its clock moves only by cluster.skew.
@@ -40,7 +41,7 @@ func respond(status int, retryAfter, body string) *http.Response {
 func newMockCA(t *testing.T, hasARI bool) *mockCA {
 	store := memory.New()
 	c := &mockCA{cluster: &cluster{machine: &machine{t: t}, secrets: &secrets{store: store}}, begin: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)}
-	c.issuer = ingress.IssuerConfig{
+	c.issuer = issuer.Config{
 		Directory: "https://127.0.0.1/dir", HTTPClient: &http.Client{Transport: c}, Secrets: c.secrets, Store: store, Key: "/orders",
 		AccountDelay: time.Millisecond, RetryDelay: 5 * time.Millisecond, Logger: logger(t),
 		Now: func() time.Time { return c.begin.Add(time.Duration(c.skew.Load())) },

@@ -8,14 +8,16 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // Routes is all that a proxy serves, and the settings that can change while it runs.
 type Routes struct {
 	Sites []Site
-	// Thumbprint is the result of [Thumbprint]. If it is empty, the proxy answers no ACME challenge.
+	// Thumbprint is that of the key of an ACME account. If it is empty, the proxy answers no ACME challenge.
 	Thumbprint string
-	// Certificates has PEM by host name, as from [SelectCertificates]. The Certificate of a Site wins over it.
+	// Certificates has PEM by host name. The Certificate of a Site wins over it.
 	Certificates map[string][]byte
 
 	// PublicHTTPPort and PublicHTTPSPort serve the same as the ports of ProxyConfig. They are usually 80
@@ -58,8 +60,6 @@ type Site struct {
 const (
 	digits       = "0123456789"
 	alphanumeric = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ" + digits
-
-	wildcard = "*."
 )
 
 // CheckName returns an error if a name is not a DNS host name. Case does not matter. Wildcards,
@@ -76,7 +76,7 @@ func CheckName(name string) error {
 }
 
 // checkSiteName is like CheckName, but accepts a wildcard.
-func checkSiteName(name string) error { return CheckName(strings.TrimPrefix(name, wildcard)) }
+func checkSiteName(name string) error { return CheckName(strings.TrimPrefix(name, hostcert.Wildcard)) }
 
 // CheckBehind returns an error if a network is not valid for Routes.Behind.
 func CheckBehind(network netip.Prefix) error {

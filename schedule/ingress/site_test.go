@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 )
 
 func TestProxyRoutesByWildcardAndPathAndRedirects(t *testing.T) {
@@ -71,7 +72,7 @@ func TestCertificateServesEachNameThatItCovers(t *testing.T) {
 		"tls-unused":        newBundle(t, "unused.test", nil).all(),
 	}
 	hosts := []string{"*.shop.test", "*.blog.test", "own.shop.test", "bad.shop.test", "plain.shop.test", "shop.test"}
-	routes := ingress.Routes{Certificates: ingress.SelectCertificates(secrets, hosts, time.Now())}
+	routes := ingress.Routes{Certificates: issuer.SelectCertificates(secrets, hosts, time.Now())}
 	for _, host := range hosts {
 		routes.Sites = append(routes.Sites, ingress.Site{Name: host})
 	}
@@ -102,7 +103,7 @@ func TestValidCertificateWinsOverAnExpiredOne(t *testing.T) {
 		"tls-late":        newBundleUntil(t, "*.shop.test", nil, year(2050)).all(),
 	}
 	for now, want := range map[int]string{2029: "tls-a.shop.test tls-late", 2031: "tls-late tls-late", 2051: "tls-a.shop.test tls-late"} {
-		selected := ingress.SelectCertificates(secrets, []string{"a.shop.test", "b.shop.test"}, year(now))
+		selected := issuer.SelectCertificates(secrets, []string{"a.shop.test", "b.shop.test"}, year(now))
 		var got []string
 		for _, host := range slices.Sorted(maps.Keys(selected)) {
 			for name, text := range secrets {

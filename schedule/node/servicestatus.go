@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
@@ -52,7 +53,7 @@ func (c *Client) readServices(ctx context.Context, s *diagnosis.Status) error {
 		s.HTTPS, err = router.ReadSettings(ctx, c.registry)
 		return err
 	})
-	certificates, err := ingress.Certificates(ctx, router.ACME{}.IssuerConfig(c.registry, c.Store(), c.cfg.Logger), hosts)
+	certificates, err := issuer.Certificates(ctx, router.ACME{}.IssuerConfig(c.registry, c.Store(), c.cfg.Logger), hosts)
 	err = cmp.Or(err, settings.Wait())
 	for i, service := range s.Services {
 		if j := slices.Index(hosts, service.Host); j >= 0 && err == nil {

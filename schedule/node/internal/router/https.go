@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/unit"
@@ -28,8 +29,8 @@ import (
 const ordersKey = "/_cluster/acme"
 
 // IssuerConfig returns the configuration for ordering certificates, and for reading their state.
-func (h ACME) IssuerConfig(reg *recordstore.Registry, store kv.Store, log *slog.Logger) ingress.IssuerConfig {
-	cfg := ingress.IssuerConfig{Directory: h.Directory, Email: h.Email, Secrets: secrets{reg}, Store: store, Key: ordersKey, Logger: log}
+func (h ACME) IssuerConfig(reg *recordstore.Registry, store kv.Store, log *slog.Logger) issuer.Config {
+	cfg := issuer.Config{Directory: h.Directory, Email: h.Email, Secrets: secrets{reg}, Store: store, Key: ordersKey, Logger: log}
 	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(h.Roots)) {
 		cfg.HTTPClient = &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
 	}
@@ -190,7 +191,7 @@ func (h *https) routes(state *httpsState, loaded *proxySecrets, settings *Settin
 	routes := ingress.Routes{
 		Sites:          state.sites,
 		Thumbprint:     loaded.thumbprint,
-		Certificates:   ingress.SelectCertificates(loaded.certificates, state.names(), time.Now()),
+		Certificates:   issuer.SelectCertificates(loaded.certificates, state.names(), time.Now()),
 		PrivateAddress: state.privateAddress,
 		Behind:         settings.Behind,
 		ConnectTimeout: h.cfg.ConnectTimeout(),
@@ -262,8 +263,8 @@ func (h *https) report(to *Report, t traffic.Table) {
 // orders runs an issuer while this machine orders the certificates. The goroutine of serve owns it.
 type orders struct {
 	*https
-	account ACME            // zero without an issuer
-	issuer  *ingress.Issuer // may be nil
+	account ACME           // zero without an issuer
+	issuer  *issuer.Issuer // may be nil
 	stop    func()
 }
 
@@ -280,7 +281,7 @@ func (o *orders) update(ctx context.Context, state *httpsState, account ACME) {
 		return
 	}
 	if o.issuer == nil {
-		o.issuer = ingress.NewIssuer(account.IssuerConfig(o.cfg.Registry, o.cfg.Store, o.cfg.Logger))
+		o.issuer = issuer.New(account.IssuerConfig(o.cfg.Registry, o.cfg.Store, o.cfg.Logger))
 		o.stop = o.start(ctx, o.issuer.Run)
 	}
 	o.issuer.SetNames(state.names())

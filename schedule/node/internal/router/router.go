@@ -67,7 +67,7 @@ type Config struct {
 //	               │          │  ├──▶ handOver ──▶ another machine
 //	               │          │  ├──▶ sites ─────▶ sitecheck.Monitor
 //	               │          │  └──▶ readiness ─▶ ingress.Proxy
-//	               ▼          └─────▶ https ─────▶ ingress.Proxy, ingress.Issuer
+//	               ▼          └─────▶ https ─────▶ ingress.Proxy, issuer.Issuer
 //	           tableFile
 //
 // A Router that does not run has no services.

@@ -14,12 +14,13 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/issuer"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// secrets implements ingress.Secrets and ingress.SecretLister. It reads in parallel, because the store may be far away.
+// secrets implements issuer.Secrets and issuer.SecretLister. It reads in parallel, because the store may be far away.
 type secrets struct{ *recordstore.Registry }
 
 func (s secrets) Get(ctx context.Context, name string) ([]byte, error) {
@@ -113,7 +114,7 @@ func (k *keyring) read(ctx context.Context) (err error) {
 	if next.thumbprint, err = k.readThumbprint(ctx); err != nil {
 		return err
 	}
-	if next.certificates, err = k.List(ctx, ingress.SecretPrefix); err != nil {
+	if next.certificates, err = k.List(ctx, hostcert.SecretPrefix); err != nil {
 		return err
 	}
 	if next.settings, err = ReadSettings(ctx, k.Registry); err != nil {
@@ -126,14 +127,14 @@ func (k *keyring) read(ctx context.Context) (err error) {
 
 // readThumbprint returns "" for a damaged account, which must not stop the sites.
 func (k *keyring) readThumbprint(ctx context.Context) (string, error) {
-	thumbprint, err := ingress.Thumbprint(ctx, k.secrets)
+	thumbprint, err := issuer.Thumbprint(ctx, k.secrets)
 	if err == nil {
 		return thumbprint, nil
 	}
-	_, err = k.Get(ctx, ingress.AccountSecret)
+	_, err = k.Get(ctx, issuer.AccountSecret)
 	if err != nil && !isDamaged(err) {
 		return "", err
 	}
-	thumbprint, _ = ingress.Thumbprint(ctx, k.secrets)
+	thumbprint, _ = issuer.Thumbprint(ctx, k.secrets)
 	return thumbprint, nil
 }

@@ -1,4 +1,12 @@
-package ingress
+// Package issuer gets the certificates for the proxies of package ingress.
+//
+// One machine runs an [Issuer]. It orders certificates from an ACME certificate authority (CA), and
+// stores them as [Secrets]. The caller reads them on each machine and passes them to the Proxy:
+//
+//	CA <--- Issuer ---> Secrets ---> caller ---> Proxy ---> HAProxy <--- clients, and the CA's challenge
+//
+// The tests are in package ingress, because most of them need a proxy.
+package issuer
 
 import (
 	"cmp"
@@ -18,6 +26,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // Issuer orders and renews certificates. It accepts the CA's terms of service. A name is due if it has no
@@ -34,17 +44,17 @@ import (
 // Step 2 comes before the order. So a process that crashes again and again keeps the back-off, and only one
 // of two issuers begins an order. All state is in the store, so another machine can continue at any moment.
 type Issuer struct {
-	cfg     IssuerConfig // immutable
+	cfg     Config // immutable
 	changed chan struct{}
 
 	mu       sync.Mutex
 	names    []string          // guarded by mu; nil before the first SetNames; the elements are immutable
 	ordering map[string]bool   // guarded by mu
-	advice   map[string]advice // guarded by mu; by Certificate.id
+	advice   map[string]advice // guarded by mu; by Certificate.Order.ID
 }
 
-// IssuerConfig configures an [Issuer]. Secrets, Store and Key are required.
-type IssuerConfig struct {
+// Config configures an [Issuer]. Secrets, Store and Key are required.
+type Config struct {
 	// Directory is the URL of the CA's ACME directory. Default: Let's Encrypt.
 	Directory string
 	// Email is the contact of the account. A change reaches the CA with the next order.
@@ -78,8 +88,8 @@ const (
 	maxRetryAfter = 8 * 24 * time.Hour
 )
 
-// NewIssuer returns an issuer without names.
-func NewIssuer(cfg IssuerConfig) *Issuer {
+// New returns an issuer without names.
+func New(cfg Config) *Issuer {
 	cfg.Directory = cmp.Or(cfg.Directory, acme.LetsEncryptURL)
 	cfg.AccountDelay, cfg.RetryDelay = cmp.Or(cfg.AccountDelay, 15*time.Second), cmp.Or(cfg.RetryDelay, time.Minute)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
@@ -90,12 +100,12 @@ func NewIssuer(cfg IssuerConfig) *Issuer {
 	return &Issuer{cfg: cfg, changed: make(chan struct{}, 1), ordering: map[string]bool{}, advice: map[string]advice{}}
 }
 
-// SetNames replaces the host names that need a certificate. It ignores names that fail [CheckName], such
+// SetNames replaces the host names that need a certificate. It ignores names that fail [ingress.CheckName], such
 // as wildcards, and never blocks. The secret of a removed name stays.
 func (i *Issuer) SetNames(names []string) {
 	valid := []string{}
 	for _, name := range names {
-		if CheckName(name) == nil {
+		if ingress.CheckName(name) == nil {
 			valid = append(valid, strings.ToLower(name))
 		}
 	}
@@ -110,7 +120,7 @@ func (i *Issuer) SetNames(names []string) {
 }
 
 // Run creates the key of the account if there is none, and orders certificates until ctx ends. Then it
-// returns nil, and may be called again. It fails only for an invalid IssuerConfig.
+// returns nil, and may be called again. It fails only for an invalid Config.
 func (i *Issuer) Run(ctx context.Context) error {
 	if i.cfg.Secrets == nil || i.cfg.Store == nil || kv.Clean(i.cfg.Key) == "/" {
 		return errors.New("the issuer needs Secrets, Store and Key")
@@ -153,7 +163,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		return delay, err
 	}
 	var errs []error
-	var ask []Certificate
+	var ask []ingress.Certificate
 	shared := sharedCertificates{secrets: i.cfg.Secrets}
 	for name, a := range attempts {
 		// A removed name keeps its back-off, because it may return.
@@ -175,7 +185,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		if mustAsk {
 			ask = append(ask, cert)
 		}
-		isAdvised = isAdvised || a.Advised != "" && a.Advised == cert.id
+		isAdvised = isAdvised || a.Advised != "" && a.Advised == cert.Order.ID
 		if !i.isDue(cert) && !isAdvised {
 			if !cert.Own {
 				delay = min(delay, cert.Renews.Sub(now))
@@ -194,7 +204,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		backoff := i.backoff(a.Count, cert)
 		a.NextTry = now.Add(backoff)
 		if isAdvised {
-			a.Advised = cert.id
+			a.Advised = cert.Order.ID
 		}
 		if a, err = i.putAttempt(ctx, name, a); err != nil {
 			errs = append(errs, ignoreConflict(err))
@@ -218,9 +228,9 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 
 // ownOrShared returns the certificate in the secret of a name. Without that secret, it returns a valid one of
 // the user that covers the name.
-func (i *Issuer) ownOrShared(ctx context.Context, name string, shared *sharedCertificates) (Certificate, error) {
+func (i *Issuer) ownOrShared(ctx context.Context, name string, shared *sharedCertificates) (ingress.Certificate, error) {
 	cert, err := i.certificate(ctx, name)
-	hasSecret := cert.Own || cert.directory != ""
+	hasSecret := cert.Own || cert.Order.Directory != ""
 	if err != nil || hasSecret {
 		return cert, err
 	}
@@ -241,7 +251,7 @@ func (i *Issuer) runOrder(ctx context.Context, key crypto.Signer, name string, a
 		err = i.deleteAttempt(ctx, name, a)
 	default:
 		now := i.cfg.Now()
-		a.Failure, a.NextTry = oneLine(err.Error()), now.Add(backoff)
+		a.Failure, a.NextTry = hostcert.OneLine(err.Error()), now.Add(backoff)
 		if refusal, ok := errors.AsType[*acme.Error](err); ok {
 			a.NextTry = now.Add(max(backoff, retryAfter(refusal.Header, now)))
 		}
@@ -261,19 +271,19 @@ func (i *Issuer) renew(ctx context.Context, key crypto.Signer, name string) erro
 	if err != nil {
 		return err
 	}
-	secret := append([]byte(orderedFrom+i.cfg.Directory+"\n"), bundle...)
+	secret := append([]byte(hostcert.OrderedFrom+i.cfg.Directory+"\n"), bundle...)
 	// A CA limits the certificates for a name, so a short outage of the store must not lose this one.
-	var old Certificate
+	var old ingress.Certificate
 	err = wait.Until(ctx, func() (err error) {
 		if old, err = i.certificate(ctx, name); err != nil || old.Own { // the user may have set one meanwhile
 			return err
 		}
-		return i.setSecret(ctx, SecretName(name), secret)
+		return i.setSecret(ctx, ingress.SecretName(name), secret)
 	})
 	if err != nil || old.Own {
 		return err
 	}
-	cert := Inspect(name, secret, i.cfg.Now())
+	cert := ingress.Inspect(name, secret, i.cfg.Now())
 	if i.isDue(cert) { // without a back-off, orders would follow each other without end
 		return errors.New("the new certificate is already due for renewal: check the clock of this machine")
 	}
@@ -281,12 +291,12 @@ func (i *Issuer) renew(ctx context.Context, key crypto.Signer, name string) erro
 	return nil
 }
 
-func (i *Issuer) isDue(c Certificate) bool {
-	return !c.Own && (c.directory != i.cfg.Directory || !i.cfg.Now().Before(c.Renews))
+func (i *Issuer) isDue(c ingress.Certificate) bool {
+	return !c.Own && (c.Order.Directory != i.cfg.Directory || !i.cfg.Now().Before(c.Renews))
 }
 
 // backoff returns the delay after the nth order. A CA pauses a name that fails several times a day for months.
-func (i *Issuer) backoff(n int, c Certificate) time.Duration {
+func (i *Issuer) backoff(n int, c ingress.Certificate) time.Duration {
 	limit := time.Duration(256)
 	if c.Expires.IsZero() || c.Problem != "" {
 		limit = 24 * 60

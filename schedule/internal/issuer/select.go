@@ -1,4 +1,4 @@
-package ingress
+package issuer
 
 import (
 	"context"
@@ -8,22 +8,22 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
-// SecretPrefix begins the name of each secret that has a certificate.
-const SecretPrefix = "tls-"
-
 // SecretLister is an optional interface of [Secrets]. With it, [Certificates] and an [Issuer] know that a
-// certificate serves each name that it covers. Without it, they see only the secret [SecretName] of a host.
+// certificate serves each name that it covers. Without it, they see only the secret [ingress.SecretName] of a host.
 type SecretLister interface {
 	// List returns the secrets whose names begin with a prefix. It leaves out those that are damaged.
 	List(ctx context.Context, prefix string) (map[string][]byte, error)
 }
 
-// SelectCertificates returns the value for Routes.Certificates. secrets has the secrets with [SecretPrefix] by
+// SelectCertificates returns the value for Routes.Certificates. secrets has the secrets with [hostcert.SecretPrefix] by
 // their names. A host gets the first of these:
 //
-//  1. the secret [SecretName] of the host, if it is valid now;
+//  1. the secret [ingress.SecretName] of the host, if it is valid now;
 //  2. the valid certificate that covers the host and ends last;
 //  3. the secret SecretName of the host, in any state;
 //  4. the certificate that covers the host and ends last.
@@ -47,14 +47,14 @@ type leaves map[string]*x509.Certificate
 func parseSecrets(secrets map[string][]byte) leaves {
 	all := leaves{}
 	for name, text := range secrets {
-		all[name], _, _ = parsePEM(text) // the host that selects the secret reports the error
+		all[name], _, _ = hostcert.ParsePEM(text) // the host that selects the secret reports the error
 	}
 	return all
 }
 
 // selectFor returns the name of the secret for a host, or "".
 func (l leaves) selectFor(host string, now time.Time) string {
-	own := SecretName(host)
+	own := ingress.SecretName(host)
 	var valid, covering string
 	for _, name := range slices.Sorted(maps.Keys(l)) {
 		leaf := l[name]
@@ -90,8 +90,8 @@ func (l leaves) namesBelow(hosts []string, now time.Time) (names []string) {
 		}
 		for _, name := range leaf.DNSNames {
 			_, domain, _ := strings.Cut(name, ".")
-			isParent := func(host string) bool { return strings.EqualFold(host, wildcard+domain) }
-			if CheckName(name) == nil && slices.ContainsFunc(hosts, isParent) {
+			isParent := func(host string) bool { return strings.EqualFold(host, hostcert.Wildcard+domain) }
+			if ingress.CheckName(name) == nil && slices.ContainsFunc(hosts, isParent) {
 				names = append(names, name)
 			}
 		}
@@ -112,24 +112,24 @@ type sharedCertificates struct {
 
 // find describes the certificate that a proxy selects for a host. It reports false unless that is in the
 // secret of another name.
-func (s *sharedCertificates) find(ctx context.Context, host string, now time.Time) (_ Certificate, found bool, err error) {
+func (s *sharedCertificates) find(ctx context.Context, host string, now time.Time) (_ ingress.Certificate, found bool, err error) {
 	lister, ok := s.secrets.(SecretLister)
 	if !ok {
-		return Certificate{}, false, nil
+		return ingress.Certificate{}, false, nil
 	}
 	if s.leaves == nil {
 		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		if s.values, err = lister.List(ctx, SecretPrefix); err != nil {
-			return Certificate{}, false, fmt.Errorf("read the secrets %s*: %w", SecretPrefix, err)
+		if s.values, err = lister.List(ctx, hostcert.SecretPrefix); err != nil {
+			return ingress.Certificate{}, false, fmt.Errorf("read the secrets %s*: %w", hostcert.SecretPrefix, err)
 		}
 		s.leaves = parseSecrets(s.values)
 	}
 	secret := s.leaves.selectFor(host, now)
-	if secret == "" || secret == SecretName(host) {
-		return Certificate{}, false, nil
+	if secret == "" || secret == ingress.SecretName(host) {
+		return ingress.Certificate{}, false, nil
 	}
-	c := Inspect(host, s.values[secret], now)
+	c := ingress.Inspect(host, s.values[secret], now)
 	c.Secret = secret
 	return c, true, nil
 }

@@ -1,4 +1,4 @@
-package ingress
+package issuer
 
 import (
 	"context"
@@ -14,13 +14,15 @@ import (
 	"time"
 
 	"golang.org/x/crypto/acme"
+
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // AccountSecret is the name of the secret with the key of the ACME account. The key is the same for all
 // directories, so the thumbprint survives a change of the CA.
 const AccountSecret = "acme-account"
 
-// Thumbprint returns the value for [Routes]. It is empty until an [Issuer] has created the account's key.
+// Thumbprint returns the value for [ingress.Routes]. It is empty until an [Issuer] has created the account's key.
 func Thumbprint(ctx context.Context, secrets Secrets) (string, error) {
 	_, thumbprint, err := readAccount(ctx, secrets)
 	return thumbprint, err
@@ -51,7 +53,7 @@ func (i *Issuer) account(ctx context.Context) (key crypto.Signer, thumbprint str
 	if key, thumbprint, err = readAccount(ctx, i.cfg.Secrets); key != nil || err != nil {
 		return key, thumbprint, err
 	}
-	key, secret, err := newKey()
+	key, secret, err := hostcert.NewKey()
 	if err == nil {
 		err = i.setSecret(ctx, AccountSecret, secret)
 	}
@@ -76,7 +78,7 @@ func (i *Issuer) order(ctx context.Context, account crypto.Signer, name string) 
 			return nil, fmt.Errorf("answer the challenge on port 80: %w", err)
 		}
 	}
-	key, bundle, err := newKey()
+	key, bundle, err := hostcert.NewKey()
 	if err != nil {
 		return nil, err
 	}
@@ -85,9 +87,9 @@ func (i *Issuer) order(ctx context.Context, account crypto.Signer, name string) 
 		return nil, fmt.Errorf("finalize the order: %w", err)
 	}
 	for _, der := range chain {
-		bundle = append(bundle, encodeCert(der)...)
+		bundle = append(bundle, hostcert.EncodeCert(der)...)
 	}
-	_, bundle, err = parseBundle(name, bundle)
+	_, bundle, err = hostcert.ParseBundle(name, bundle)
 	return bundle, err
 }
 
@@ -103,7 +105,7 @@ func (i *Issuer) register(ctx context.Context, client *acme.Client) error {
 	}
 	if i.cfg.Email != "" {
 		if _, err := client.UpdateReg(ctx, account); err != nil { // a wrong address must not prevent a renewal
-			i.cfg.Logger.Warn("failed to update the e-mail address of the ACME account", "error", oneLine(err.Error()))
+			i.cfg.Logger.Warn("failed to update the e-mail address of the ACME account", "error", hostcert.OneLine(err.Error()))
 		}
 	}
 	return nil

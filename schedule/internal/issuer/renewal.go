@@ -1,10 +1,8 @@
-package ingress
+package issuer
 
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +14,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/hostcert"
 )
 
 // advice is the CA's renewal information for one certificate, see RFC 9773. It is only in memory, so an
@@ -34,41 +34,41 @@ const (
 )
 
 // adviceFor returns whether the CA wants a certificate replaced now, and whether the caller must ask it again.
-func (i *Issuer) adviceFor(c Certificate, now time.Time) (isDue, mustAsk bool) {
+func (i *Issuer) adviceFor(c ingress.Certificate, now time.Time) (isDue, mustAsk bool) {
 	// A new certificate is left alone. Otherwise a CA that wants all replaced would get orders without end.
-	if c.Own || i.isDue(c) || now.Before(c.issued.Add(adviceInterval)) {
+	if c.Own || i.isDue(c) || now.Before(c.Order.Issued.Add(adviceInterval)) {
 		return false, false
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	a := i.advice[c.id]
+	a := i.advice[c.Order.ID]
 	mustAsk = !a.asking && !now.Before(a.nextAsk)
 	if mustAsk {
-		i.advice[c.id] = advice{a.renews, now, true}
+		i.advice[c.Order.ID] = advice{a.renews, now, true}
 	}
 	return !a.renews.IsZero() && !now.Before(a.renews), mustAsk
 }
 
 // askForAdvice updates the advice for some certificates.
-func (i *Issuer) askForAdvice(ctx context.Context, certs []Certificate) {
+func (i *Issuer) askForAdvice(ctx context.Context, certs []ingress.Certificate) {
 	now := i.cfg.Now()
 	var directory struct{ RenewalInfo string }
 	delay, errDirectory := i.getJSON(ctx, i.cfg.Directory, &directory)
 	for _, c := range certs {
 		renews, err := time.Time{}, errDirectory
 		if err == nil && directory.RenewalInfo != "" {
-			renews, delay, err = i.suggestedTime(ctx, directory.RenewalInfo, c.id)
+			renews, delay, err = i.suggestedTime(ctx, directory.RenewalInfo, c.Order.ID)
 		}
 		i.mu.Lock()
 		if err == nil {
 			delay = cmp.Or(delay, adviceInterval)
 		} else {
-			renews = i.advice[c.id].renews
+			renews = i.advice[c.Order.ID].renews
 		}
-		i.advice[c.id] = advice{renews: renews, nextAsk: now.Add(min(max(delay, minAdviceInterval), maxAdviceInterval))}
+		i.advice[c.Order.ID] = advice{renews: renews, nextAsk: now.Add(min(max(delay, minAdviceInterval), maxAdviceInterval))}
 		i.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
-			i.cfg.Logger.Warn("failed to read the renewal information", "host", c.Name, "error", oneLine(err.Error()))
+			i.cfg.Logger.Warn("failed to read the renewal information", "host", c.Name, "error", hostcert.OneLine(err.Error()))
 		}
 	}
 	i.mu.Lock()
@@ -110,10 +110,4 @@ func (i *Issuer) getJSON(ctx context.Context, url string, document any) (time.Du
 		return delay, fmt.Errorf("the CA has answered with the status %d", resp.StatusCode)
 	}
 	return delay, json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(document)
-}
-
-// renewalID returns the name of a certificate in a request for advice.
-func renewalID(leaf *x509.Certificate) string {
-	serial := leaf.SerialNumber.FillBytes(make([]byte, leaf.SerialNumber.BitLen()/8+1)) // DER needs a bit for the sign
-	return base64.RawURLEncoding.EncodeToString(leaf.AuthorityKeyId) + "." + base64.RawURLEncoding.EncodeToString(serial)
 }
