@@ -8,7 +8,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// Overview returns the machines and units with the verdicts of [Client.Status], for a [record.Baseline].
+// Overview returns the machines and units with the verdicts of [Client.Status], for a [RebootGuard].
 // It has no Notices, Services, Groups and Repository, and no texts in Problem. Moved has only moves to the current machine of a unit.
 func (c *Client) Overview(ctx context.Context) (record.Overview, error) {
 	volumes, err := c.Volumes(ctx)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -36,7 +37,7 @@ type RebootGuard struct {
 // baseline is stored as JSON. Another version may read it after the reboot.
 type baseline struct {
 	Parts []string
-	Units record.Baseline
+	Units status.Baseline
 }
 
 // steadyTime is how long all must work without a break. A unit that crashes soon after its start works at first.
@@ -112,7 +113,7 @@ func (g *RebootGuard) Baseline(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	b := baseline{Units: o.Baseline()}
+	b := baseline{Units: status.BaselineOf(o)}
 	for name, failure := range g.parts() {
 		if failure == "" {
 			b.Parts = append(b.Parts, name)
@@ -123,7 +124,7 @@ func (g *RebootGuard) Baseline(ctx context.Context) (string, error) {
 }
 
 // Verify waits until all of a baseline has worked for 15 seconds without a break. If ctx ends first, the
-// error names what was broken last. See [record.Overview.Broken].
+// error names what was broken last. It skips a unit that a user has changed, stopped or destroyed since.
 func (g *RebootGuard) Verify(ctx context.Context, holder, before string) error {
 	var b baseline
 	if err := json.Unmarshal([]byte(before), &b); err != nil {
@@ -153,7 +154,7 @@ func (g *RebootGuard) compare(ctx context.Context, holder string, b baseline) er
 		return errors.New("the machine is not registered")
 	}
 	var all []string
-	broken, parts := o.Broken(b.Units), g.parts()
+	broken, parts := status.Broken(o, b.Units), g.parts()
 	for _, name := range b.Parts {
 		if parts[name] != "" {
 			all = append(all, name+": "+parts[name])

@@ -307,7 +307,7 @@ func (q question) holders() (all []record.Machine, isShared bool) {
 	for _, m := range q.survey.machines {
 		answer := q.survey.answers[m.ID][placeOf(q.volume)]
 		hasFiles := answer.Exists && (!answer.IsEmpty || answer.IsShared)
-		if q.user.HasDockerVolume() && !path.IsAbs(q.volume.Name) {
+		if layout.HasDockerVolume(q.user) && !path.IsAbs(q.volume.Name) {
 			hasFiles = q.isInDocker(m)
 		}
 		if hasFiles && !q.hasRecord(m.ID) {
@@ -379,7 +379,7 @@ func (q question) refuseOtherMachine(holders []record.Machine) error {
 	}
 	home := namesOf(q.allowed)
 	advice := "the unit has other data on " + home + ": bring the files there"
-	if !q.volume.IsFolder() && !path.IsAbs(q.volume.Name) && !q.user.HasDockerVolume() {
+	if !q.volume.IsFolder() && !path.IsAbs(q.volume.Name) && !layout.HasDockerVolume(q.user) {
 		advice += fmt.Sprintf(", with this command on %s: podman volume export %s | fleetctl volume import --new --machine %s %[2]s", holders[0].Name(), q.volume.Name, home)
 	}
 	return fmt.Errorf(text, q.volume.Name, namesOf(holders), advice, ErrEmptyStart)
@@ -387,7 +387,7 @@ func (q question) refuseOtherMachine(holders []record.Machine) error {
 
 func (q question) checkDocker() error {
 	owners := slices.DeleteFunc(slices.Clone(q.survey.machines), func(m record.Machine) bool { return !q.isInDocker(m) })
-	if len(owners) == 0 || q.volume.IsFolder() || q.user.HasDockerVolume() {
+	if len(owners) == 0 || q.volume.IsFolder() || layout.HasDockerVolume(q.user) {
 		return nil
 	}
 	target := owners[0]

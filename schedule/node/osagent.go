@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -184,7 +185,7 @@ type osHealth struct {
 // osBaseline is the content of osHealth.file. The next version reads it.
 type osBaseline struct {
 	Failing []Part
-	Units   record.Baseline
+	Units   status.Baseline
 }
 
 func (h *osHealth) remember(ctx context.Context) error {
@@ -201,7 +202,7 @@ func (h *osHealth) remember(ctx context.Context) error {
 	if err != nil || slices.ContainsFunc(groups, func(g page.RebootGroup) bool { return slices.Contains(g.Holders, self.ID) }) {
 		return err // the drain may have stopped units already
 	}
-	text, err := json.Marshal(osBaseline{slices.Sorted(maps.Keys(r.Failures)), o.Baseline()})
+	text, err := json.Marshal(osBaseline{slices.Sorted(maps.Keys(r.Failures)), status.BaselineOf(o.Overview)})
 	if old, _ := os.ReadFile(h.file); err != nil || bytes.Equal(old, text) {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/internal/status"
 )
 
 // A new version passes its trial when all that worked before has worked for trialTime without a break.
@@ -25,7 +25,7 @@ const (
 // Baseline has all that worked before some planned work. Store it as JSON.
 type Baseline struct {
 	Parts []Part          // of this machine
-	Units record.Baseline // of the cluster
+	Units status.Baseline // of the cluster; opaque
 }
 
 // Baseline returns what works now.
@@ -35,7 +35,7 @@ func (c *Client) Baseline(ctx context.Context) (Baseline, error) {
 		return Baseline{}, err
 	}
 	o, err := c.registry.Overview(ctx)
-	return Baseline{r.workingParts(), o.Baseline()}, err
+	return Baseline{r.workingParts(), status.BaselineOf(o.Overview)}, err
 }
 
 func (r Report) workingParts() (all []Part) {
@@ -66,7 +66,7 @@ func (c *Client) Trial(ctx context.Context, before Baseline) error {
 // Repair asks the cluster to start the units of a baseline that are down. It does not wait for them.
 func (c *Client) Repair(ctx context.Context, before Baseline) error {
 	o, err := c.registry.Overview(ctx)
-	for name := range o.Broken(before.Units) {
+	for name := range status.Broken(o.Overview, before.Units) {
 		err = errors.Join(err, c.registry.RequestStart(ctx, name))
 	}
 	return err
@@ -89,7 +89,7 @@ func (c *Client) compare(ctx context.Context, b Baseline, r fullReport) error {
 		return err
 	}
 	var all []string
-	for name, reason := range o.Broken(b.Units) {
+	for name, reason := range status.Broken(o.Overview, b.Units) {
 		all = append(all, name+" "+reason)
 	}
 	if slices.Sort(all); all != nil {

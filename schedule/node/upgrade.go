@@ -20,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/status"
 )
 
 // Program is the program that runs a node. It knows how it is installed.
@@ -169,7 +170,7 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 		} else if now.Program != hash {
 			err = fmt.Errorf("the new version %s, and the old one runs again", now.RolledBack)
 		}
-		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), s.Fleet.Baseline()}))
+		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), status.BaselineOf(s.Fleet)}))
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nOn %s, see: journalctl -u strake", err, m.Name)

@@ -143,14 +143,6 @@ func (all VolumeGroups) Kept(name string) (_ KeptData, group string, _ error) {
 	return KeptData{}, "", invalidf("no kept data has the name %s, see: fleetctl volume list", name)
 }
 
-// VolumeNames returns the names of Volumes.
-func (g VolumeGroup) VolumeNames() (names []string) {
-	for _, v := range g.Volumes {
-		names = append(names, v.Name)
-	}
-	return names
-}
-
 // Subject names a group by its first volume.
 func (g VolumeGroup) Subject() string { return "volume " + g.Volumes[0].Name }
 

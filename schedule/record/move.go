@@ -141,17 +141,6 @@ func (m Move) Allows(machine string) bool {
 	return m.Site() == machine
 }
 
-// Subject returns "unit NAME" or "volume NAME", and "" for an invalid move.
-func (m Move) Subject() string {
-	switch isData := m.Cause == MoveVolume || m.IsRecovery(); {
-	case isData && len(m.Volumes) > 0:
-		return "volume " + m.Volumes[0].Name
-	case !isData && len(m.Units) > 0:
-		return "unit " + m.Units[0]
-	}
-	return ""
-}
-
 // PausedOn reports whether a move keeps the unit off a machine.
 func (u Unit) PausedOn(machine string) bool {
 	return u.Move != nil && !u.Move.Allows(machine) && (!u.Global() || u.Move.From == machine)

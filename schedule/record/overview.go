@@ -59,9 +59,6 @@ type UnitSummary struct {
 	NoStandby string
 }
 
-// WorstState returns the state that the Verdict is about, or the zero state.
-func (s UnitSummary) WorstState() UnitState { return s.StateOn(s.Verdict.Machine) }
-
 // StateOn returns the state on a machine, or the zero state.
 func (s UnitSummary) StateOn(machine string) UnitState {
 	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == machine }); i >= 0 {

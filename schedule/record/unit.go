@@ -2,9 +2,6 @@ package record
 
 import (
 	"cmp"
-	"regexp"
-	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
@@ -182,12 +179,3 @@ type UnitState struct {
 
 // Healthy is the value of UnitState.Health for a healthy unit.
 const Healthy = "healthy"
-
-var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
-
-// HasDockerVolume reports whether the name of a volume of the unit may mean other files than it does to Podman.
-func (u Unit) HasDockerVolume() bool {
-	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
-	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
-	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
-}

@@ -164,7 +164,7 @@ func WhyNotPooled(u record.Unit, v unit.Volume) string {
 	switch {
 	case v.IsFolder(), strings.HasPrefix(v.Name, "/"):
 		return ""
-	case u.HasDockerVolume():
+	case HasDockerVolume(u):
 		return "it belongs to Docker"
 	case unit.IsOnDevice(u.Name, u.File, v):
 		return "Podman mounts it from a Device="

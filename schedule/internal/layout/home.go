@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -161,4 +162,13 @@ func (m *Member) whyHome() string {
 		return fmt.Sprintf("the live data of %s is on %s", m.data, m.host)
 	}
 	return fmt.Sprintf("the data of %s is only on %s", m.data, m.host)
+}
+
+var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
+
+// HasDockerVolume reports whether the name of a volume of the unit may mean other files than it does to Podman.
+func HasDockerVolume(u record.Unit) bool {
+	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
+	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
+	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
 }

@@ -150,7 +150,7 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 		case !m.HasUnit(u.Name) || m.To == m.From:
 		case !l.allowed(u)[m.To]:
 			return invalid.Errorf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
-		case u.HasDockerVolume():
+		case HasDockerVolume(u.Unit):
 			return invalid.Errorf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.Home != "" && u.data == "":
 			return invalid.Errorf("%s would have to move, too, but %s", u.Name, u.whyHome())

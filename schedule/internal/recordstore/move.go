@@ -45,7 +45,7 @@ func (r *Registry) CanMove(machines []record.Machine) bool {
 
 // AddMove stores a new move in place of a finished one with the same Key.
 func (r *Registry) AddMove(ctx context.Context, m record.Move) error {
-	if m.Subject() == "" {
+	if moveSubject(m) == "" {
 		return invalid.Errorf("a move needs a unit or a volume")
 	}
 	for _, name := range m.Units {
@@ -58,7 +58,7 @@ func (r *Registry) AddMove(ctx context.Context, m record.Move) error {
 		return err
 	}
 	if old := decodeMove(&ev.Node); old != nil && !old.Finished() {
-		return fmt.Errorf("%s: %w", m.Subject(), ErrMoveChanged)
+		return fmt.Errorf("%s: %w", moveSubject(m), ErrMoveChanged)
 	}
 	m.Batch, m.Phase = cmp.Or(m.Batch, rand.Text()), cmp.Or(m.Phase, record.MoveRequested)
 	m.Stored = stored.Key{Index: ev.Node.ModifiedIndex}
@@ -81,7 +81,7 @@ func (r *Registry) SetMove(ctx context.Context, m record.Move) (err error) {
 		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: m.Stored.Index}, moveTTL(m))
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
-		return fmt.Errorf("%s: %w", m.Subject(), ErrMoveChanged)
+		return fmt.Errorf("%s: %w", moveSubject(m), ErrMoveChanged)
 	}
 	return err
 }
@@ -89,7 +89,7 @@ func (r *Registry) SetMove(ctx context.Context, m record.Move) (err error) {
 // decodeMove returns nil if the value is missing or invalid.
 func decodeMove(n *kv.Node) *record.Move {
 	var v moveValue
-	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || v.Subject() == "" {
+	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || moveSubject(v.Move) == "" {
 		return nil
 	}
 	m := v.Move
@@ -159,4 +159,15 @@ func (ms moves) version(unit string) (sum uint64) {
 		sum += m.Stored.Index
 	}
 	return sum
+}
+
+// moveSubject returns "unit NAME" or "volume NAME", and "" for an invalid move.
+func moveSubject(m record.Move) string {
+	switch isData := m.Cause == record.MoveVolume || m.IsRecovery(); {
+	case isData && len(m.Volumes) > 0:
+		return "volume " + m.Volumes[0].Name
+	case !isData && len(m.Units) > 0:
+		return "unit " + m.Units[0]
+	}
+	return ""
 }

@@ -56,7 +56,7 @@ func (r *Registry) CurrentMove(ctx context.Context, m record.Move) (record.Move,
 	}); i >= 0 {
 		return all[i], nil
 	}
-	return m, fmt.Errorf("%s: %w", m.Subject(), ErrMoveChanged)
+	return m, fmt.Errorf("%s: %w", moveSubject(m), ErrMoveChanged)
 }
 
 // RecordSpareCopy adds a forgotten record, before a move puts its copy in place. If the move then fails,

@@ -53,7 +53,7 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 		{"loaded inactive timer", "loaded activating timer", false},
 		{"loaded inactive timer", "loaded failed timer", true},
 	} {
-		if got := overview(c.after).Broken(overview(c.before).Baseline()); len(got) > 0 != c.broken {
+		if got := status.Broken(overview(c.after).Overview, status.BaselineOf(overview(c.before).Overview)); len(got) > 0 != c.broken {
 			t.Errorf("from %q to %q: got %v, want broken=%v", c.before, c.after, got, c.broken)
 		}
 	}

@@ -51,7 +51,7 @@ func (o Overview) ProblemOf(u record.UnitSummary) record.Finding {
 func (o Overview) loadFailure(u record.UnitSummary) record.Finding {
 	machine := o.MachineName(u.Verdict.Machine)
 	n := record.Finding{Text: machine + " cannot load it", Reason: u.Verdict.Detail}
-	if u.WorstState().Run.Data.Volume != "" {
+	if worstState(u).Run.Data.Volume != "" {
 		u.Verdict.Detail = ""
 		n.Text = u.Verdict.On(machine)
 	}
@@ -108,7 +108,7 @@ func lostVolumes(l *layout.Layout, name string) (machine string, volumes []strin
 }
 
 func unitAdvice(s record.UnitSummary) string {
-	switch state := s.WorstState(); {
+	switch state := worstState(s); {
 	case len(s.States) == 0:
 		return "See: fleetctl explain " + s.Name
 	case state.Run.Data.Volume != "":

@@ -66,13 +66,13 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time) Overview {
 		case s.Verdict.Cause == record.CauseLoad:
 			s.Problem = o.loadFailure(s).Message()
 		case s.Verdict.Cause == record.CauseExit:
-			failed := s.WorstState()
+			failed := worstState(s)
 			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
 		case s.Verdict.Kind == record.Unplaced:
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == record.Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
-			if s.Verdict.IsSlow(s.WorstState()) {
+			if s.Verdict.IsSlow(worstState(s)) {
 				s.Problem += ": it is busy, or hangs"
 			}
 		case !s.Verdict.OK:
@@ -172,3 +172,6 @@ func worst(all []record.Verdict) record.Verdict {
 	}
 	return found
 }
+
+// worstState returns the state that the Verdict is about, or the zero state.
+func worstState(s record.UnitSummary) record.UnitState { return s.StateOn(s.Verdict.Machine) }

@@ -59,7 +59,7 @@ func noteLoss(g *record.VolumeGroup, m record.Move, now time.Time) {
 	g.Kept = append(g.Kept, record.KeptData{
 		Name:      g.Epoch,
 		Machine:   m.From,
-		Volumes:   g.VolumeNames(),
+		Volumes:   volumeNames(*g),
 		Time:      now,
 		LostAfter: m.Group.Time,
 	})

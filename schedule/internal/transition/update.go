@@ -285,3 +285,11 @@ func EndedRuns(u record.Unit) (ids []string) {
 	}
 	return ids
 }
+
+// volumeNames returns the names of Volumes.
+func volumeNames(g record.VolumeGroup) (names []string) {
+	for _, v := range g.Volumes {
+		names = append(names, v.Name)
+	}
+	return names
+}
