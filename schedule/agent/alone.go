@@ -193,7 +193,7 @@ func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Tim
 			delete(r.returning, name)
 			continue
 		}
-		u.Held = true
+		u.Stored.Held = true
 		r.desired[name], recheck = desire(u, r.machine.ID), time.After(time.Second)
 	}
 	return recheck

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -87,7 +88,7 @@ func (s *slowSite) state() record.UnitState {
 	return states[0]
 }
 
-func (s *slowSite) wantState(when string, isHealthy bool, serving record.Serving) {
+func (s *slowSite) wantState(when string, isHealthy bool, serving stored.Serving) {
 	s.Helper()
 	if got := s.state(); (got.Health == record.Healthy) != isHealthy || got.Run.Serving != serving {
 		s.Fatalf("%s: got the health %q and serving %q, want healthy: %v, and %q", when, got.Health, got.Run.Serving, isHealthy, serving)
@@ -97,10 +98,10 @@ func (s *slowSite) wantState(when string, isHealthy bool, serving record.Serving
 func TestABusyServerStaysTheLastResortOfItsSite(t *testing.T) {
 	withSlowSite(t, 0, func(s *slowSite) {
 		time.Sleep(time.Second)
-		s.wantState("started", true, record.ServingReady)
+		s.wantState("started", true, stored.ServingReady)
 		s.delay.Store(int64(time.Hour))
 		time.Sleep(8 * time.Second)
-		s.wantState("silent", false, record.ServingUnchecked)
+		s.wantState("silent", false, stored.ServingUnchecked)
 		overview, err := s.reg.Overview(s.Context())
 		s.ok(err)
 		if got := overview.Units[0].Problem; !strings.Contains(got, "it is busy, or hangs") {
@@ -121,7 +122,7 @@ func TestABusyServerFinishesItsRequestsBeforeAStop(t *testing.T) {
 			time.Sleep(busyFor)
 			s.ok(s.reg.SetDesiredState(s.Context(), "web.service", record.Loaded))
 			time.Sleep(20 * time.Second)
-			s.wantState("with a client", false, record.ServingWithdrawn)
+			s.wantState("with a client", false, stored.ServingWithdrawn)
 			s.clients.Store(0)
 			time.Sleep(5 * time.Second)
 			if got := s.state().State; got.IsActive() {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -88,7 +89,7 @@ type decision struct {
 	// finding is the reason. With Problem, its Text becomes the error of the unit. The short waits of a
 	// normal start have no Code, and are not published: each would cost a write.
 	finding record.Finding
-	fault   record.DataFault // for Run.Data
+	fault   stored.DataFault // for Run.Data
 	step    step
 	// stopsTriggers keeps the timers, sockets and paths of the unit stopped. They would fail without it.
 	stopsTriggers bool
@@ -108,7 +109,7 @@ func (d decision) holds() bool { return d.outcome != mayGo }
 
 func (d decision) isZero() bool {
 	demandsNothing := !d.holds() && d.step == noStep && !d.stopsTriggers
-	return demandsNothing && d.finding.Code == "" && d.finding.Text == "" && d.fault == record.DataFault{}
+	return demandsNothing && d.finding.Code == "" && d.finding.Text == "" && d.fault == stored.DataFault{}
 }
 
 // decisions are the results for one unit, in the order of the checks.

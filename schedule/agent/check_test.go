@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -14,8 +15,8 @@ func newCandidate(op operation) *candidate {
 	return &candidate{op: op, unit: desiredUnit{Unit: record.Unit{Name: "a.service", DesiredState: record.Launched}}}
 }
 
-func missingRows() record.DataFault {
-	return record.DataFault{Volume: "rows", Reason: "is missing", Code: "data-missing"}
+func missingRows() stored.DataFault {
+	return stored.DataFault{Volume: "rows", Reason: "is missing", Code: "data-missing"}
 }
 
 func verb(d decision) string { return [...]string{"go", "wait", "refuse", "unload"}[d.outcome] }
@@ -64,7 +65,7 @@ func TestTheFirstCheckThatHoldsAUnitDecides(t *testing.T) {
 
 func TestOnlyARunThatBeganOnTheRightDataOutlivesAFault(t *testing.T) {
 	since := time.Unix(1, 0)
-	unreadable := record.DataFault{Volume: "rows", Unreadable: true, Code: "data-unreadable"}
+	unreadable := stored.DataFault{Volume: "rows", Unreadable: true, Code: "data-unreadable"}
 	for _, test := range []struct {
 		active string
 		data   dataFacts
@@ -88,22 +89,22 @@ func TestOnlyARunThatBeganOnTheRightDataOutlivesAFault(t *testing.T) {
 
 func TestTheStateHasTheCodeAndTheFieldsOfEarlierVersions(t *testing.T) {
 	c := newCandidate(load)
-	want := func(load string, run record.Run) {
+	want := func(load string, run stored.Run) {
 		t.Helper()
-		got := unitReport{state: c.state}.show(c.unit, record.Run{}, runChecks(c), retry{})
+		got := unitReport{state: c.state}.show(c.unit, stored.Run{}, runChecks(c), retry{})
 		if got.state.Load != load || got.run != run {
 			t.Errorf("got %q with %+v, want %q with %+v", got.state.Load, got.run, load, run)
 		}
 	}
 	c.data.isVoid = true
 	c.images.isAwaited = true
-	want("", record.Run{})
+	want("", stored.Run{})
 	c.pool.isCopying = true
-	want("not-found", record.Run{Hold: "unit-copying", Copying: true})
+	want("not-found", stored.Run{Hold: "unit-copying", Copying: true})
 	c.noLease = errNoQuorum
-	want("not-found", record.Run{Hold: "unit-no-lease", NoLease: errNoQuorum.Error()})
+	want("not-found", stored.Run{Hold: "unit-no-lease", NoLease: errNoQuorum.Error()})
 	c.data.fault = missingRows()
-	want("error", record.Run{Hold: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
+	want("error", stored.Run{Hold: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
 	c.state = unit.State{Name: "a.service", Load: "loaded", Active: "active"}
-	want("loaded", record.Run{Data: missingRows()})
+	want("loaded", stored.Run{Data: missingRows()})
 }

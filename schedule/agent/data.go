@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -34,7 +35,7 @@ type dataChecks struct {
 // dataCheck is the state of one unit.
 type dataCheck struct {
 	hash     unit.Hash
-	request  uint64            // Unit.StartRequest
+	request  uint64            // stored.Unit.StartRequest
 	occasion occasion          // of the last look
 	lives    map[string]string // result of livesOf at that time
 	next     time.Time
@@ -71,9 +72,9 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 		if c == nil {
 			c = &dataCheck{passed: s.Since, last: dataLook{epochs: r.assignment[name].Epochs}}
 		}
-		if c.hash != u.stored || c.request < u.StartRequest {
+		if c.hash != u.stored || c.request < u.Stored.StartRequest {
 			c.hash = u.stored
-			c.request = u.StartRequest
+			c.request = u.Stored.StartRequest
 			c.refused = false
 			c.last.isComplete = false
 		}
@@ -96,7 +97,7 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 		d.byUnit[name] = c
 		changed = d.advance(ctx, u, s, c) || changed
 		if now.isOnItsWay && c.last.fault.Volume != "" {
-			c.last.fault = record.DataFault{}
+			c.last.fault = stored.DataFault{}
 			c.isValid = false
 		}
 	}
@@ -148,9 +149,9 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 }
 
 // fault returns the result of the last look. It omits data that the next start may still mount.
-func (c *dataCheck) fault() record.DataFault {
+func (c *dataCheck) fault() stored.DataFault {
 	if c.last.isDoubtful && !c.refused {
-		return record.DataFault{}
+		return stored.DataFault{}
 	}
 	return c.last.fault
 }
@@ -172,7 +173,7 @@ func (d *dataChecks) void(name string) {
 
 // dataFacts is the result of the last look at the volumes of a unit.
 type dataFacts struct {
-	fault  record.DataFault
+	fault  stored.DataFault
 	isVoid bool      // the unit has changed since the look
 	passed time.Time // see dataCheck
 }
@@ -198,7 +199,7 @@ func checkData(c *candidate) decision {
 	}
 	runsOnOtherData := !fault.Unreadable && !c.data.passed.Equal(c.state.Since)
 	mustLeave := c.state.IsDown() || runsOnOtherData
-	d := refuse(fault.Code, fault.String())
+	d := refuse(record.FindingCode(fault.Code), fault.String())
 	switch {
 	case !c.isLoaded():
 		d.stopsTriggers = true
@@ -206,7 +207,7 @@ func checkData(c *candidate) decision {
 		d.outcome = mustUnload
 		d.stopsTriggers = true
 	case !c.state.IsDown() && !c.isUnloading: // the present run goes on
-		d = waitFor(fault.Code, fault.String())
+		d = waitFor(record.FindingCode(fault.Code), fault.String())
 	}
 	d.fault = fault
 	return d

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -90,7 +91,7 @@ func hasExited(s unit.State) bool {
 }
 
 // withEnding corrects the Run of a service that may end.
-func (r *reconciler) withEnding(u desiredUnit, s unit.State, run record.Run) record.Run {
+func (r *reconciler) withEnding(u desiredUnit, s unit.State, run stored.Run) stored.Run {
 	switch {
 	case r.settle(u, s):
 		j := r.jobs.job(u)

@@ -105,7 +105,7 @@ func (c *healthCheck) isFor(u record.Unit, s unit.State) bool {
 // checkResult is what the health checks of a unit have found at one moment.
 type checkResult struct {
 	health      string // see record.UnitState.Health
-	isUnchecked bool   // see record.Run.Unchecked
+	isUnchecked bool   // see stored.Run.Unchecked
 	isSlow      bool   // the unit fails its check, but may only be slow to answer
 }
 

@@ -82,7 +82,7 @@ func (e *env) wantHold(want record.FindingCode) record.UnitState {
 	time.Sleep(2 * ttl)
 	states, err := e.reg.States(e.Context(), "a.container")
 	e.ok(err)
-	if len(states) != 1 || states[0].Run.Hold != want {
+	if len(states) != 1 || states[0].Run.Hold != string(want) {
 		e.Fatalf("got %+v, want the hold %q", states, want)
 	}
 	if runs := len(e.runner.Running()) > 0; runs != (want == "") {
@@ -132,7 +132,7 @@ func TestAFaultOfDataHasItsCode(t *testing.T) {
 			e.wantHold("")
 			own := h.mark.Swap(&mark)
 			e.runner.set("a.container", "failed")
-			if got := e.wantHold(want).Run.Data; got.Code != want {
+			if got := e.wantHold(want).Run.Data; got.Code != string(want) {
 				e.Errorf("%+v: got the fault %+v, want the code %q", mark, got, want)
 			}
 			h.mark.Store(own)

@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -40,8 +41,8 @@ type dataLook struct {
 	epochs     map[string]string // by volume; immutable
 	isComplete bool              // epochs has all that the records will ever have
 	isCalm     bool              // no look is needed soon
-	fault      record.DataFault
-	unattached record.DataFault // result of attach
+	fault      stored.DataFault
+	unattached stored.DataFault // result of attach
 	isDoubtful bool             // the start of the unit may end the fault
 	mayGuard   bool             // see guard
 }
@@ -119,11 +120,11 @@ func (m *marks) attach(ctx context.Context, u record.Unit, s unit.State, l *data
 	return nil
 }
 
-func poolFault(v unit.Volume, err error) record.DataFault {
+func poolFault(v unit.Volume, err error) stored.DataFault {
 	if err == nil {
-		return record.DataFault{}
+		return stored.DataFault{}
 	}
-	return record.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
+	return stored.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
 }
 
 // compareAll sets the fault of a look. A certain fault comes before a doubtful one.
@@ -146,22 +147,22 @@ func (m *marks) compareAll(ctx context.Context, u record.Unit, s unit.State, l *
 	}
 }
 
-func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) record.DataFault {
+func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) stored.DataFault {
 	if epoch.IsLive(recorded) && m.pool != nil {
 		return poolFault(v, m.pool.Shows(ctx, recorded, v))
 	}
 	mark, err := m.read(ctx, v)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		if recorded == "" || recorded == epoch.Any {
-			return record.DataFault{}
+			return stored.DataFault{}
 		}
-		return record.DataFault{Volume: v.Name, Code: code.DataUnreadable, Reason: "cannot be read: " + err.Error(), Unreadable: true}
+		return stored.DataFault{Volume: v.Name, Code: code.DataUnreadable, Reason: "cannot be read: " + err.Error(), Unreadable: true}
 	}
 	difference := epoch.Compare(recorded, mark, err == nil)
 	if difference.Code == "" {
-		return record.DataFault{}
+		return stored.DataFault{}
 	}
-	fault := record.DataFault{Volume: v.Name, Code: record.FindingCode(difference.Code), Reason: difference.Reason}
+	fault := stored.DataFault{Volume: v.Name, Code: difference.Code, Reason: difference.Reason}
 	fault.GivenUp = difference.IsGivenUp
 	if difference.MovedTo != "" {
 		fault.MovedTo = m.registry.MachineName(ctx, difference.MovedTo)

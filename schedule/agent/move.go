@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -162,11 +163,11 @@ func (r *reconciler) isSteady(u desiredUnit, rec unitReport) bool {
 
 // fetchNext fetches what the next file of a unit needs, and adds the result to its Run. The engine waits
 // for it before it replaces the file.
-func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *record.Run) {
-	if !u.RollingOut() || u.Rollout.State != record.RolloutPending || u.Rollout.ID == "" {
+func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *stored.Run) {
+	if !u.RollingOut() || u.Rollout.State != record.RolloutPending || u.Rollout.Stored.ID == "" {
 		return
 	}
-	done, err := r.chores.result(ctx, u.Name+u.Rollout.ID, func(ctx context.Context) error {
+	done, err := r.chores.result(ctx, u.Name+u.Rollout.Stored.ID, func(ctx context.Context) error {
 		var next record.Unit
 		err := r.fetch(ctx, nil, func() (_ record.Unit, err error) {
 			next, err = withFile(ctx, r.registry, u.Unit, u.Rollout.New)
@@ -182,7 +183,7 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *record.R
 		return err
 	})
 	if done {
-		run.Fetched = u.Rollout.ID
+		run.Fetched = u.Rollout.Stored.ID
 	}
 	if err != nil {
 		run.FetchError = err.Error()

@@ -52,7 +52,7 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 		case u.paused && loaded:
 			add(unload, name, "unit has a move: "+string(u.Move.Cause))
 			continue
-		case u.paused, u.Leaving != "" && !loaded:
+		case u.paused, u.Stored.Leaving != "" && !loaded:
 			continue
 		case !loaded:
 			add(load, name, "unit scheduled here but not loaded")

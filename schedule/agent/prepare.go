@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -98,7 +99,7 @@ func (r *reconciler) obey(tasks []task, actual map[string]unit.State) []task {
 
 // show adds the decisions on a unit, and the result of its last attempt, to its record. A unit that is not
 // loaded gets a record with the given Run, but only if there is a finding to publish.
-func (rec unitReport) show(u desiredUnit, run record.Run, all decisions, last retry) unitReport {
+func (rec unitReport) show(u desiredUnit, run stored.Run, all decisions, last retry) unitReport {
 	isLoaded := rec.state.Name != ""
 	lastLoadCounts := last.op == load && !isLoaded
 	if lastLoadCounts {
@@ -113,7 +114,7 @@ func (rec unitReport) show(u desiredUnit, run record.Run, all decisions, last re
 		rec.state = unit.State{Name: u.Name, Hash: u.stored, Load: "not-found", Active: "inactive", Sub: "dead"}
 	}
 	if !rec.state.IsActive() {
-		rec.run.Hold = shown.finding.Code
+		rec.run.Hold = string(shown.finding.Code)
 	}
 
 	hasItsFile := isLoaded && rec.state.Hash == u.stored && rec.state.Load != "error"
@@ -127,13 +128,13 @@ func (rec unitReport) show(u desiredUnit, run record.Run, all decisions, last re
 		rec.state.Error = last.finding.Text
 		rec.state.Since = last.since
 		if rec.run.Hold == "" {
-			rec.run.Hold = last.finding.Code
+			rec.run.Hold = string(last.finding.Code)
 		}
 	}
 	if shown.finding.Problem {
 		rec.state.Load = "error"
 		rec.state.Error = shown.finding.Text
-		rec.run.Hold = shown.finding.Code
+		rec.run.Hold = string(shown.finding.Code)
 	}
 
 	// Earlier versions know only these fields.

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -69,7 +70,7 @@ func (p *publisher) isCaughtUp() bool {
 type unitReport struct {
 	state    unit.State
 	health   string // see record.UnitState.Health
-	run      record.Run
+	run      stored.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here
 	isSlow   bool // see checkResult

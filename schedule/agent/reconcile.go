@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -410,10 +411,10 @@ func (r *reconciler) recordOf(s unit.State) unitReport {
 	// launching machine per unit.
 	u, desired := r.desired[s.Name]
 	// A unit that leaves stays launched until it has stopped: the next machine waits for that.
-	isGuest := u.Guest != nil && u.Machine != r.machine.ID
+	isGuest := u.Stored.Guest != nil && u.Machine != r.machine.ID
 	launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
 	check := r.health.result(u.Unit, s)
-	run := record.Run{Known: true}
+	run := stored.Run{Known: true}
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
 		run.Unchecked, run.Images = check.isUnchecked, r.supplies.images(s.Name)
@@ -490,7 +491,7 @@ func (r *reconciler) isDue(t task, s unit.State, now time.Time) bool {
 	u := r.desired[t.unit]
 	_, isUnloading := r.unloading[t.unit]
 	switch {
-	case isUnloading, u.Held, r.retries[t.unit].at.After(now):
+	case isUnloading, u.Stored.Held, r.retries[t.unit].at.After(now):
 		return false
 	case t.op == unload, t.op == stop:
 		return true

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -24,7 +25,7 @@ const (
 
 // history is what the reconciler remembers of a unit with one file. It becomes the published Run.
 type history struct {
-	record.Run
+	stored.Run
 	hash unit.Hash
 	// again is the reason to start the unit although the Runner has started it, or "".
 	again string
@@ -58,13 +59,13 @@ type history struct {
 
 func (r *reconciler) history(name string) *history {
 	if h := r.histories[name]; h == nil || h.hash != r.desired[name].Hash {
-		r.histories[name] = &history{hash: r.desired[name].Hash, Run: record.Run{Known: true}}
+		r.histories[name] = &history{hash: r.desired[name].Hash, Run: stored.Run{Known: true}}
 	}
 	return r.histories[name]
 }
 
 // observe updates the history of a loaded unit.
-func (r *reconciler) observe(u desiredUnit, s unit.State) record.Run {
+func (r *reconciler) observe(u desiredUnit, s unit.State) stored.Run {
 	h, now := r.history(u.Name), time.Now()
 	switch {
 	case !h.seen:
@@ -115,9 +116,9 @@ func hasFinished(u desiredUnit, s unit.State) bool {
 func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 	for name, u := range r.desired {
 		h, s := r.history(name), actual[name]
-		isRequested := u.StartRequest > h.Request
+		isRequested := u.Stored.StartRequest > h.Request
 		if isRequested {
-			h.Request, h.prepared, h.illness = u.StartRequest, false, illness{}
+			h.Request, h.prepared, h.illness = u.Stored.StartRequest, false, illness{}
 			delete(r.retries, name)
 		}
 		if isRequested && r.jobs.isDone(u) {

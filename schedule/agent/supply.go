@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -31,7 +32,7 @@ const (
 )
 
 // supplies gets the images and checks the paths of the units of this machine, and of the units for which it
-// is a standby, see record.Supply. A unit passes these steps before it is loaded:
+// is a standby, see stored.Supply. A unit passes these steps before it is loaded:
 //
 //  1. look gets what the unit needs, and records the images that have no record yet.
 //  2. A group that is new here waits until all its units have a result, so that none of them binds it to
@@ -73,7 +74,7 @@ const (
 type supply struct {
 	hash    unit.Hash
 	created uint64
-	request uint64 // Unit.StartRequest
+	request uint64 // stored.Unit.StartRequest
 	role    role
 
 	isLaunched bool // the desired state at the last update
@@ -126,7 +127,7 @@ func (s *supplies) update(ctx context.Context, machine record.Machine, desired m
 	s.byUnit = make(map[string]*supply, len(before))
 	for _, u := range s.units {
 		d, isDesired := desired[u.Name]
-		_, isAsked := u.Supplies[s.machine]
+		_, isAsked := u.Stored.Supplies[s.machine]
 		if !u.Profile.NeedsSupply() || u.DesiredState == record.Inactive || !isDesired && !isAsked {
 			continue
 		}
@@ -141,18 +142,18 @@ func (s *supplies) update(ctx context.Context, machine record.Machine, desired m
 			p = &supply{hash: u.Hash, created: u.Created, retries: true}
 		}
 		isLaunched := u.DesiredState == record.Launched
-		isStartAsked := u.StartRequest > p.request || isLaunched && !p.isLaunched
+		isStartAsked := u.Stored.StartRequest > p.request || isLaunched && !p.isLaunched
 		if isStartAsked && role == isLoaded && actual[u.Name].IsDown() {
 			p.lookBeforeStart()
 		}
 		p.isLaunched = isLaunched
-		if u.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
+		if u.Stored.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
 			p.retries = true
 			if p.next, p.delay = (time.Time{}), 0; role == toLoad {
 				p.found = nil
 			}
 		}
-		if s.byUnit[u.Name], p.role, p.request = p, role, u.StartRequest; s.advance(ctx, u, p) {
+		if s.byUnit[u.Name], p.role, p.request = p, role, u.Stored.StartRequest; s.advance(ctx, u, p) {
 			changed = append(changed, u.Name)
 		}
 	}
@@ -381,12 +382,12 @@ func (s *supplies) awaits(machine record.Machine, desired map[string]desiredUnit
 	return !slices.ContainsFunc(append(group, name), func(name string) bool { return s.settled[name] }) && slices.ContainsFunc(group, s.holdsBack)
 }
 
-// report writes the record.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
+// report writes the stored.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
 func (s *supplies) report(ctx context.Context, u record.Unit, p *supply, isNew bool) {
 	if p.found == nil || u.Global() || p.waits && p.found.lack == nil {
 		return
 	}
-	next, stored := record.Supply{Hash: u.Hash.String()}, u.Supplies[s.machine]
+	next, stored := stored.Supply{Hash: u.Hash.String()}, u.Stored.Supplies[s.machine]
 	if lack := p.found.lack; lack != nil && (p.role == asStandby || p.role == toLoad && (p.waits || !lack.Doubtful)) {
 		next.Lacks, next.Stays = lack.Reason, p.role == toLoad && !isNew
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -93,13 +94,13 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
-			rec.run.Serving = record.ServingWithdrawn
+			rec.run.Serving = stored.ServingWithdrawn
 		case rec.health == "" || rec.isSlow: // a slow answer is better than none
-			rec.run.Serving = record.ServingUnchecked
+			rec.run.Serving = stored.ServingUnchecked
 		case isOnTrial && !rec.run.Steady:
-			rec.run.Serving = record.ServingTrial
+			rec.run.Serving = stored.ServingTrial
 		default:
-			rec.run.Serving = record.ServingReady
+			rec.run.Serving = stored.ServingReady
 		}
 		rec.run.Routes = layout.FormatRoutes(c.Routes())
 		records[name] = rec

@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -24,7 +25,7 @@ type AcceptOptions struct {
 // when its disk is not mounted. On another machine, they wait for a volume that is missing, so an import can follow.
 //
 // The result names each volume whose accepted files are other data than the record had, such as an old copy.
-func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string, o AcceptOptions) ([]record.DataFault, error) {
+func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string, o AcceptOptions) ([]stored.DataFault, error) {
 	if !o.StartEmpty {
 		if err := checkHasFiles(ctx, c, v, to); err != nil {
 			return nil, err
@@ -44,14 +45,14 @@ func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string
 	if err != nil {
 		return others, fmt.Errorf("the volume is accepted, but the list of volumes fails: %w", err)
 	}
-	return slices.DeleteFunc(others, func(f record.DataFault) bool {
+	return slices.DeleteFunc(others, func(f stored.DataFault) bool {
 		hasStayed := func(r record.Volume) bool { return r.Name == f.Volume && r.Machine == v.Machine && !r.Forgotten }
 		return slices.ContainsFunc(records, hasStayed)
 	}), nil
 }
 
 // findOtherData compares the files on a machine with the records that an accept may give to it.
-func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine string) (others []record.DataFault, _ error) {
+func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine string) (others []stored.DataFault, _ error) {
 	records := []record.Volume{v}
 	if machine != v.Machine {
 		all, err := c.Volumes(ctx)
@@ -71,13 +72,13 @@ func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine 
 			return nil, nil
 		}
 		if err != nil {
-			unknown := record.DataFault{Volume: v.Name, Code: code.DataUnreadable, Unreadable: true}
+			unknown := stored.DataFault{Volume: v.Name, Code: code.DataUnreadable, Unreadable: true}
 			unknown.Reason = "may be an old copy: the machine does not tell (" + reasonOf(err) + ")"
 			return append(others, unknown), nil
 		}
 		difference := epoch.Compare(r.Epoch, answers[placeOf(files)].Mark, true)
 		if difference.Code == code.DataMoved || difference.Code == code.DataReplaced {
-			others = append(others, record.DataFault{Volume: r.Name, Code: record.FindingCode(difference.Code), Reason: difference.Reason})
+			others = append(others, stored.DataFault{Volume: r.Name, Code: difference.Code, Reason: difference.Reason})
 		}
 	}
 	return others, nil

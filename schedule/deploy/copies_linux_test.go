@@ -136,7 +136,7 @@ func TestANewGroupStartsOnceAndInThePool(t *testing.T) {
 		p.want(p.kinds(), "m1:live m1:snap m2:snap")
 		u, err := p.reg.Unit(p.Context(), db)
 		if p.ok(err); !u.IsSupplied("m2") {
-			p.Errorf("the holder lacks the image: %v", u.Supplies)
+			p.Errorf("the holder lacks the image: %v", u.Stored.Supplies)
 		}
 	})
 }
@@ -298,7 +298,7 @@ func TestAFailoverPlacesItsUnitsTogether(t *testing.T) {
 		for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 			o, err := p.reg.Overview(p.Context())
 			p.ok(err)
-			if job, timer := o.Units[1], o.Units[2]; !timer.Held && timer.Machine != job.Machine {
+			if job, timer := o.Units[1], o.Units[2]; !timer.Stored.Held && timer.Machine != job.Machine {
 				p.Fatalf("%s is on %q, and %s on %q", timer.Name, timer.Machine, job.Name, job.Machine)
 			}
 		}

@@ -69,7 +69,7 @@ func TestAKeptUnitNeedsItsOwnGraceOnlyIfItRestarts(t *testing.T) {
 			simulate(t, func(w *world) {
 				w.deploy(c.folder)
 				r, took := w.rollOutDB("")
-				w.want(r.Keeps, ".app.service.")
+				w.want(r.Stored.Keeps, ".app.service.")
 				if r.State != record.RolloutComplete || took < c.from || took > c.to {
 					w.Errorf("the rollout is %s after %v (%s), want it complete after %v to %v", r.State, took, r.Message, c.from, c.to)
 				}

@@ -29,7 +29,7 @@ func (r *rollouts) findRunningJobs() (running []runningJob) {
 // jobInTheWay says which job the rollout of a unit would cut short on a machine, or returns "". An undo waits for no
 // job, because it is the way back from one that hangs. Neither does a unit that is broken: the job may be waiting for it.
 func (r *rollouts) jobInTheWay(u record.Unit, machine string) string {
-	if u.Rollout.IsUndo || u.Hash == u.Rollout.New {
+	if u.Rollout.Stored.IsUndo || u.Hash == u.Rollout.New {
 		return ""
 	}
 	for _, job := range r.jobs {

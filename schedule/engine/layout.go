@@ -12,7 +12,7 @@ import (
 
 // hasLinks reports whether a unit can have ties or data.
 func hasLinks(u record.Unit) bool {
-	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Supplies) > 0 || u.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
+	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Stored.Supplies) > 0 || u.Stored.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
 }
 
 // arrange gives the scheduler the rules that follow from ties and data. A change of one unit can change

@@ -289,7 +289,7 @@ func (r *rollouts) mayBegin(m record.Move) bool {
 func (r *rollouts) isGroupBusy(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
-		return other.Held || planned.Any(other, planned.Work.Occupies)
+		return other.Stored.Held || planned.Any(other, planned.Work.Occupies)
 	})
 }
 
@@ -402,7 +402,7 @@ func (r *rollouts) place(ctx context.Context, m record.Move) (wrote bool, err er
 		cause = schedule.CodeDraining
 	}
 	for _, u := range away {
-		if g := u.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == record.MoveRollout && u.Name == m.Units[0] {
+		if g := u.Stored.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			err = r.reg.SwapFile(ctx, u.Name, u.Hash, g.Hash)
 		}
 		if ports := m.Ports[u.Name]; err == nil && ports != nil && m.Site() == m.To { // From keeps its ports for the way back
@@ -425,7 +425,7 @@ func (r *rollouts) place(ctx context.Context, m record.Move) (wrote bool, err er
 func (r *rollouts) observeMove(m record.Move, machine string, w *phaseWatch) (passed bool, problem string) {
 	var units []trial.Unit
 	for _, u := range r.unitsOf(record.Move{Units: m.Keeps}) {
-		if u.Guest != nil && u.Machine != machine {
+		if u.Stored.Guest != nil && u.Machine != machine {
 			u = r.asGuest(u)
 		}
 		units = append(units, r.onTrial(u, r.verdictOn(u.Name, machine)))

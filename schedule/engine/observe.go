@@ -36,7 +36,7 @@ func (r *rollouts) verdict(name string) record.Verdict {
 // isGathered reports whether the units of a group are loaded on one machine, as far as they can be.
 func (r *rollouts) isGathered(u record.Unit) bool {
 	group := r.layout.Group(u.Name)
-	return !u.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
+	return !u.Stored.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		_, isLoaded := r.states(other)[other.Machine]
 		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)
@@ -61,21 +61,21 @@ func (r *rollouts) isHomeless(u record.Unit) bool {
 func (r *rollouts) fetched(u record.Unit, machine string) (done bool, missing string) {
 	s, isLoaded := r.states(u)[machine]
 	switch m, _ := r.cache.Machine(machine); {
-	case u.Rollout.ID == "" || !m.Moves || !isLoaded || s.State.Hash == u.Rollout.New:
+	case u.Rollout.Stored.ID == "" || !m.Moves || !isLoaded || s.State.Hash == u.Rollout.New:
 		return true, ""
-	case s.Run.Fetched == u.Rollout.ID && s.Run.FetchError != "":
+	case s.Run.Fetched == u.Rollout.Stored.ID && s.Run.FetchError != "":
 		return true, "unit cannot be loaded: " + s.Run.FetchError
 	}
-	return s.Run.Fetched == u.Rollout.ID, ""
+	return s.Run.Fetched == u.Rollout.Stored.ID, ""
 }
 
-// keeps returns Rollout.Keeps for a rollout that begins.
+// keeps returns stored.Rollout.Keeps for a rollout that begins.
 func (r *rollouts) keeps(u record.Unit) []string {
 	return slices.DeleteFunc(r.layout.Group(u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		v := r.verdict(name)
-		isRetried := other.StartRequest != 0 && time.Since(v.Since) < trial.DefaultGrace // it was down a moment ago
-		return (!v.OK || isRetried) && !slices.Contains(u.Rollout.Keeps, name)
+		isRetried := other.Stored.StartRequest != 0 && time.Since(v.Since) < trial.DefaultGrace // it was down a moment ago
+		return (!v.OK || isRetried) && !slices.Contains(u.Rollout.Stored.Keeps, name)
 	})
 }
 
@@ -124,7 +124,7 @@ func (r *rollouts) obstacle(ctx context.Context, u record.Unit) (string, error) 
 	return "", err
 }
 
-// observe reports whether a unit with its new file and Rollout.Keeps have passed their trial, or why not.
+// observe reports whether a unit with its new file and stored.Rollout.Keeps have passed their trial, or why not.
 func (r *rollouts) observe(u, next record.Unit, v record.Verdict) (done bool, problem string) {
 	key := unitOnMachine{u.Name, v.Machine}
 	up := r.updates[key]
@@ -137,7 +137,7 @@ func (r *rollouts) observe(u, next record.Unit, v record.Verdict) (done bool, pr
 	}
 	units := []trial.Unit{r.onTrial(next, v)}
 	units[0].Changed = true
-	for _, name := range u.Rollout.Keeps {
+	for _, name := range u.Rollout.Stored.Keeps {
 		if other, _ := r.cache.Unit(name); other.DesiredState == record.Launched {
 			units = append(units, r.onTrial(other, r.verdict(name)))
 		}

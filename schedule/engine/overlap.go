@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -46,7 +47,7 @@ func (r *rollouts) whyOneCopy(units []record.Unit) string {
 // overlap runs the units as guests on To, until they have passed their trial.
 func (r *rollouts) overlap(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	units := r.unitsOf(m)
-	hasGuests := !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Guest == nil || u.Guest.Machine != m.To })
+	hasGuests := !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Stored.Guest == nil || u.Stored.Guest.Machine != m.To })
 	if !r.isUp(m.From) && r.isUp(m.To) && hasGuests { // the guests are all that is left
 		return enter(m, record.MoveStarting, ""), nil
 	}
@@ -57,7 +58,7 @@ func (r *rollouts) overlap(ctx context.Context, m record.Move, w *phaseWatch) (r
 		return m, r.addGuests(ctx, m)
 	}
 	for _, u := range units { // asGuest needs the files
-		if _, err := r.file(ctx, u.Name, u.Guest.Hash); err != nil {
+		if _, err := r.file(ctx, u.Name, u.Stored.Guest.Hash); err != nil {
 			return m, err
 		}
 	}
@@ -79,7 +80,7 @@ func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
 		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
 	}
 	for _, u := range r.unitsOf(m) {
-		g := record.Guest{Machine: m.To, Hash: u.Hash}
+		g := stored.Guest{Machine: m.To, Hash: u.Hash}
 		if m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			if g.Hash, err = unit.ParseHash(m.Hash); err != nil {
 				return err
@@ -100,7 +101,7 @@ func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
 // removeGuests removes the guests that no move needs. It reports whether it must try again.
 func (r *rollouts) removeGuests(ctx context.Context) (failed bool) {
 	for _, u := range r.units {
-		if g, m := u.Guest, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
+		if g, m := u.Stored.Guest, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
 			continue
 		}
 		if err := r.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
@@ -114,14 +115,14 @@ func (r *rollouts) removeGuests(ctx context.Context) (failed bool) {
 
 // asGuest returns a unit with the file of its guest.
 func (r *rollouts) asGuest(u record.Unit) record.Unit {
-	if f, ok := r.files[fileOfUnit{u.Name, u.Guest.Hash}]; ok {
+	if f, ok := r.files[fileOfUnit{u.Name, u.Stored.Guest.Hash}]; ok {
 		u.File, u.Hash, u.Options, u.Profile = f.File, f.Hash, f.Options, f.Profile
 	}
 	return u
 }
 
 func (r *rollouts) judgeGuest(u record.Unit) record.Verdict {
-	state := cmp.Or(r.states(u)[u.Guest.Machine], record.UnitState{Machine: u.Guest.Machine})
+	state := cmp.Or(r.states(u)[u.Stored.Guest.Machine], record.UnitState{Machine: u.Stored.Guest.Machine})
 	return record.Judge(r.asGuest(u), state, "")
 }
 
@@ -129,7 +130,7 @@ func (r *rollouts) judgeGuest(u record.Unit) record.Verdict {
 func (r *rollouts) isLastInstance(u record.Unit, group []record.Unit, unavailable shortfall) bool {
 	return u.Hash != u.Rollout.New && r.isServing(u) && !slices.ContainsFunc(group, func(other record.Unit) bool {
 		isSibling := other.Name != u.Name && unit.Name(other.Name).Prefix() == unit.Name(u.Name).Prefix()
-		return isSibling && unavailable[other.Name] == available && r.states(other)[other.Machine].Run.Serving == record.ServingReady
+		return isSibling && unavailable[other.Name] == available && r.states(other)[other.Machine].Run.Serving == stored.ServingReady
 	})
 }
 
@@ -179,7 +180,7 @@ func (r *rollouts) failRollout(ctx context.Context, m, next record.Move) error {
 	if !awaitsMove(u, m) {
 		return nil
 	}
-	if u.Guest != nil && r.judgeGuest(u).Kind == record.Unhealthy { // the page shows a rollout's message only after a login
+	if u.Stored.Guest != nil && r.judgeGuest(u).Kind == record.Unhealthy { // the page shows a rollout's message only after a login
 		next.Message += ": " + r.states(u)[m.To].Health
 	}
 	return r.failGroup(ctx, u, r.groups()[groupOf(u)], m.To, next.Message)

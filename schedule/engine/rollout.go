@@ -261,7 +261,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 		}
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
-	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u record.Unit) bool { return !r.isHomeless(u) || u.Held }) {
+	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u record.Unit) bool { return !r.isHomeless(u) || u.Stored.Held }) {
 		return r.completeHomeless(ctx, pending[0])
 	}
 	return r.begin(ctx, slices.DeleteFunc(pending, r.isHomeless), units, unavailable, updating)
@@ -328,7 +328,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []record.Unit, unav
 				next.Message = describeGap(u, obstacle)
 			}
 			r.forget(u.Name)
-			next.State, next.Keeps = record.RolloutUpdating, r.keeps(u)
+			next.State, next.Stored.Keeps = record.RolloutUpdating, r.keeps(u)
 			unavailable[u.Name] = down
 			updating = true
 		case !updating:
@@ -403,7 +403,7 @@ func (r *rollouts) fail(ctx context.Context, u record.Unit, machine, problem str
 	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", r.cache.MachineName(machine), "reason", problem)
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = record.RolloutFailed, problem, machine
-	if next.Failed = r.now.UTC(); u.Rollout.State != record.RolloutPending || u.Guest != nil {
+	if next.Failed = r.now.UTC(); u.Rollout.State != record.RolloutPending || u.Stored.Guest != nil {
 		next.Journal = r.lastLines(ctx, machine, u.Name)
 	}
 	if err := r.failSuspects(ctx, u); err != nil {

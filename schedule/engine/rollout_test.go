@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -80,7 +81,7 @@ func stateOf(u record.Unit, machine string) record.UnitState {
 	case "sick":
 		s.Health = "status 503 Service Unavailable"
 	case "busy":
-		s.Health, s.Run.Serving = "does not answer", record.ServingUnchecked
+		s.Health, s.Run.Serving = "does not answer", stored.ServingUnchecked
 	case "crash":
 		s.State.Active, s.State.Sub, s.State.Result = "failed", "failed", "exit-code"
 	case "typo":

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -205,7 +206,7 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 
 // observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.
 func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
-	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == record.ServingWithdrawn }
+	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == stored.ServingWithdrawn }
 	isOff := r.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
 	isTooEarly := !unitsPassed && slices.ContainsFunc(units, isDown)
 	if isOff || isTooEarly {

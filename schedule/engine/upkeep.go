@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -115,7 +116,7 @@ func (k *upkeep) collect(ctx context.Context) {
 // chooseStandbys asks the machine that would get a unit if its machine were lost. A machine that lacks
 // something is out of the next such plan, so the search goes on until one has it all.
 func (k *upkeep) chooseStandbys(ctx context.Context, cache *recordstore.Cache, units []record.Unit) (err error) {
-	if !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Supplies != nil }) {
+	if !slices.ContainsFunc(units, func(u record.Unit) bool { return u.Stored.Supplies != nil }) {
 		return nil
 	}
 	layout := cache.LayoutOf(units)
@@ -140,8 +141,8 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *recordstore.Cache, u
 
 func (k *upkeep) askForSupply(ctx context.Context, cache *recordstore.Cache, u record.Unit, machine string) error {
 	m, _ := cache.Machine(machine)
-	if _, isAsked := u.Supplies[machine]; m.Supplies && !isAsked {
-		if err := k.records().SetSupply(ctx, u.Name, machine, record.Supply{}); !errors.Is(err, recordstore.ErrUnitNotFound) {
+	if _, isAsked := u.Stored.Supplies[machine]; m.Supplies && !isAsked {
+		if err := k.records().SetSupply(ctx, u.Name, machine, stored.Supply{}); !errors.Is(err, recordstore.ErrUnitNotFound) {
 			return err
 		}
 	}
@@ -171,13 +172,13 @@ func surplus(cache *recordstore.Cache, layout *layout.Layout, u record.Unit) (id
 	}
 	home, standbys := layout.Home(u.Name), maxStandbys
 	isBound := home.Reason != "" && u.Machine != ""
-	for _, id := range slices.SortedFunc(maps.Keys(u.Supplies), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) }) {
+	for _, id := range slices.SortedFunc(maps.Keys(u.Stored.Supplies), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) }) {
 		_, isKnown := layout.Names[id]
 		switch {
 		case u.RunsOn(id) || id == home.Machine || slices.Contains(holdersOf(layout, u), id):
 		case !isKnown || isBound || u.Global() || !u.Profile.NeedsSupply():
 			ids = append(ids, id)
-		case u.Supplies[id].Lacks != "":
+		case u.Stored.Supplies[id].Lacks != "":
 		case standbys > 0:
 			standbys--
 		default:

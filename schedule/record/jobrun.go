@@ -60,7 +60,7 @@ func (r JobRun) ID() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.Un
 func (u Unit) MayRunOnce() bool {
 	run := u.RunOf(u.Hash)
 	isFinal := run.Result == JobSucceeded && !u.Profile.Compose.MayEnd
-	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.Stored.Runs.Index
+	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.Stored.StartRequest > u.Stored.Runs.Index
 }
 
 // judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.

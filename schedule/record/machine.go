@@ -46,7 +46,7 @@ type Machine struct {
 	Identity string
 	// Moves is true if the agent does the tasks of a Move. Package agent sets it.
 	Moves bool
-	// Supplies is true if the agent writes a Supply for its units. Package agent sets it.
+	// Supplies is true if the agent reports whether it has the images and paths of its units. Package agent sets it.
 	Supplies bool
 	// Conditions tell what the machine cannot do now.
 	Conditions Conditions

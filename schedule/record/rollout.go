@@ -23,21 +23,10 @@ type Rollout struct {
 	// Machines tracks the rollout of a global unit, which proceeds machine by machine. It maps
 	// a machine ID to the hash of the file that this machine uses instead of Unit.Hash.
 	Machines map[string]unit.Hash
-	// Keeps are the units of the same group that worked before. They must work afterwards, too.
-	Keeps []string
-	// ID is set if the new file has secrets or images, which the agents fetch first. It is random.
-	ID string
 	// Failed is the time at which the unit itself has failed.
 	Failed time.Time
-	// Changed is the time of the last write in the states updating and failed.
-	Changed time.Time `json:"-"`
-	// IsUndo is true if the rollout takes back the one before it.
-	IsUndo bool `json:"-"`
-	// Links are those of the new file. They are nil if they are unchanged.
-	Links *unit.Links `json:"-"`
-
-	// Stored is for the registry.
-	Stored stored.Key `json:"-"`
+	// Stored is opaque. It is for the registry, the engine and the agents.
+	Stored stored.Rollout `json:"-"`
 }
 
 // RolloutState is the state of a Rollout.

@@ -7,19 +7,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Serving tells how willing a served unit is to take new connections. It is empty if the unit is down, or
-// unhealthy for another reason than a slow answer. Only the most willing instances get connections, so the last
-// instance serves until its end.
-type Serving string
-
-// The values of Serving, the most willing one first.
-const (
-	ServingReady     Serving = "ready"
-	ServingTrial     Serving = "trial"     // healthy, but a move or a rollout has not confirmed it yet
-	ServingWithdrawn Serving = "withdrawn" // about to stop
-	ServingUnchecked Serving = "unchecked" // active, but no health check has ended yet, or its web server is slow to answer
-)
-
 // Routes returns the routes of the unit. A dynamic target is replaced by its port, and left out without one.
 func (u Unit) Routes() (all []unit.Route) {
 	for _, r := range u.Options.Routes {

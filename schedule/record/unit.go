@@ -11,37 +11,14 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Guest is the second copy of a unit during a move that starts first. The machine runs it as if the unit
-// were scheduled there, but does not report it as launched.
-type Guest struct {
-	Machine string
-	// Hash is the file of the copy. In a rollout it differs from the file of the unit.
-	Hash unit.Hash
-	// Ports are its dynamic ports. SetGuest does not store them: call SetPorts first.
-	Ports []uint16
-}
-
-// IsOn reports whether there is a guest, and it is on the machine.
-func (g *Guest) IsOn(machine string) bool { return g != nil && g.Machine == machine }
-
-// RunsOn reports whether the unit is scheduled to a machine, or has its Guest there.
-func (u Unit) RunsOn(machine string) bool { return u.Machine == machine || u.Guest.IsOn(machine) }
-
-// Supply says whether a machine has the images and paths of a unit, see [unit.Containers]. The machine of the
-// unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a
-// fail-over needs no registry. A machine keeps its Supply up to date until the engine removes it.
-type Supply struct {
-	// Hash is the file that the machine has looked at.
-	Hash string `json:"hash,omitempty"`
-	// Lacks is the reason why the machine cannot start the unit, or "".
-	Lacks string `json:"lacks,omitempty"`
-	// Stays is true if the unit must not leave for that reason, because its group has run on the machine.
-	Stays bool `json:"stays,omitempty"`
+// RunsOn reports whether the unit is scheduled to a machine, or has a second copy there during a move.
+func (u Unit) RunsOn(machine string) bool {
+	return u.Machine == machine || u.Stored.Guest.IsOn(machine)
 }
 
 // IsSupplied reports whether a machine has confirmed that it has all that the unit needs.
 func (u Unit) IsSupplied(machine string) bool {
-	s := u.Supplies[machine]
+	s := u.Stored.Supplies[machine]
 	return s.Hash == u.Hash.String() && s.Lacks == ""
 }
 
@@ -99,21 +76,10 @@ type Unit struct {
 	Rollout *Rollout
 	// Profile is the profile of File. After BindState, its Volumes include its State.
 	Profile unit.Profile
-	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
-	StartRequest uint64
-	// Held is true between Hold and Release.
-	Held bool
-	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
-	Leaving string
 	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a Cache, a
 	// Layout and an Overview know them. They must not be changed.
 	Move  *Move
 	Moved []Move
-	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
-	// are those of the copy.
-	Guest *Guest
-	// Supplies is by machine ID. It must not be changed.
-	Supplies map[string]Supply
 	// Application is the application that the unit belongs to, see [ApplicationOf].
 	Application ApplicationName
 	// OwnApplication is the name that SetApplication has stored for this very unit, or "".
@@ -121,7 +87,7 @@ type Unit struct {
 	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
 	Runs []JobRun `json:"-"`
 
-	// Stored is for the registry.
+	// Stored is opaque. It is for the registry, the engine and the agents.
 	Stored stored.Unit `json:"-"`
 }
 
@@ -171,7 +137,8 @@ type UnitState struct {
 	// not healthy. It is empty if the unit is not active or has no health check, and before
 	// the end of the first check.
 	Health string
-	Run    Run
+	// Run is opaque. It is what the agent has observed over time, and [Judge] turns it into a verdict.
+	Run stored.Run
 	// Outdated is not stored. A reader sets it if the machine does not confirm its states, as after an outage.
 	// It completes a sentence about the unit: "is out of reach".
 	Outdated string

@@ -3,6 +3,7 @@ package record_test
 import (
 	"testing"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -35,7 +36,7 @@ func TestTheVerdictFollowsTheState(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := record.UnitState{Machine: "m1", State: unit.State{Hash: u.Hash, Load: "loaded", Active: "active"}, Run: record.Run{Known: true, Started: true}}
+		s := record.UnitState{Machine: "m1", State: unit.State{Hash: u.Hash, Load: "loaded", Active: "active"}, Run: stored.Run{Known: true, Started: true}}
 		c.change(&u, &s)
 		if v := record.Judge(u, s, ""); v.Kind != c.kind || v.OK != c.isOK || v.String() != c.text {
 			t.Errorf("got %s, OK=%v, %q; want %s, OK=%v, %q", v.Kind, v.OK, v, c.kind, c.isOK, c.text)
@@ -46,16 +47,16 @@ func TestTheVerdictFollowsTheState(t *testing.T) {
 func TestOnlyAnUnhealthyUnitThatStillServesIsSlow(t *testing.T) {
 	for _, c := range []struct {
 		kind    record.Kind
-		serving record.Serving
+		serving stored.Serving
 		want    bool
 	}{
-		{record.Unhealthy, record.ServingUnchecked, true},
+		{record.Unhealthy, stored.ServingUnchecked, true},
 		{record.Unhealthy, "", false},
-		{record.Unhealthy, record.ServingWithdrawn, false},
-		{record.Starting, record.ServingUnchecked, false},
-		{record.Working, record.ServingReady, false},
+		{record.Unhealthy, stored.ServingWithdrawn, false},
+		{record.Starting, stored.ServingUnchecked, false},
+		{record.Working, stored.ServingReady, false},
 	} {
-		state := record.UnitState{Run: record.Run{Serving: c.serving}}
+		state := record.UnitState{Run: stored.Run{Serving: c.serving}}
 		if got := (record.Verdict{Kind: c.kind}).IsSlow(state); got != c.want {
 			t.Errorf("%s, serving %q: got %v, want %v", c.kind, c.serving, got, c.want)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 )
 
 // Verdict says whether a unit works, and if not, why and since when.
@@ -63,51 +64,6 @@ const (
 	CauseHung       Cause = "hung"        // the start takes longer than Unit.StartLimit
 )
 
-// Run is what an agent has observed of a unit over time. With it, a verdict needs no clock.
-type Run struct {
-	// Known is false in the states of agents that do not report a Run.
-	Known bool `json:"known"`
-	// Started is true if the agent has started the unit, and is not about to start it again.
-	Started bool `json:"started,omitempty"`
-	// Request is the last Unit.StartRequest that the agent has seen.
-	Request uint64 `json:"request,omitempty"`
-	// Crashes counts the short runs in a row. The first of them has ended at FirstCrash.
-	Crashes    int       `json:"crashes,omitempty"`
-	FirstCrash time.Time `json:"firstCrash,omitzero"`
-	// Hung is true if the start takes longer than Unit.StartLimit.
-	Hung bool `json:"hung,omitempty"`
-	// Heals counts the restarts by the agent since the unit has last worked for a while.
-	Heals int `json:"heals,omitempty"`
-	// Steady is true if a unit with a move or a rollout has worked for its HealthGrace. Only its machine
-	// can tell: the state of a dead machine stays until it expires.
-	Steady bool `json:"steady,omitempty"`
-	// Fetched is the ID of a Rollout whose secrets and images the machine has looked for. FetchError
-	// says what is missing.
-	Fetched    string `json:"fetched,omitempty"`
-	FetchError string `json:"fetchError,omitempty"`
-	// Serving is set for an active copy with Expose= or Host=. Routes are the routes of its file, which may
-	// no longer be the file of the unit; see FormatRoutes.
-	Serving Serving `json:"serving,omitempty"`
-	Routes  string  `json:"routes,omitempty"`
-	// NoLease tells why the machine lacks the lease of a unit with AtMostOnce=.
-	NoLease string `json:"noLease,omitempty"`
-	// Unchecked is true while an active unit has neither passed nor failed its health check. For a Compose
-	// service without HealthTimeout=, it is true until the first pass.
-	Unchecked bool `json:"unchecked,omitempty"`
-	// Images has REPOSITORY@DIGEST for each image of the unit, separated by spaces.
-	Images string `json:"images,omitempty"`
-	// Data keeps the unit from being loaded. A run that has begun on the right data goes on.
-	Data DataFault `json:"data,omitzero"`
-	// Copying is true while data of the unit enters or leaves the pool.
-	Copying bool `json:"copying,omitempty"`
-	// Hold is the code of the check that keeps the unit from running on the machine.
-	Hold FindingCode `json:"hold,omitempty"`
-	// Done is true if a Compose service has exited with 0, and needs no further run.
-	Done bool `json:"done,omitempty"`
-	// Finishing is true for a job whose present run keeps the previous file, and for its timers, which pause meanwhile.
-	Finishing bool `json:"finishing,omitempty"`
-}
-
 // crashLoop is the number of short runs that make a loop.
 const crashLoop = 2
 
@@ -129,7 +85,7 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 	if v.Kind == Working && s.Run.Heals >= crashLoop {
 		v = Verdict{Kind: Failing, Cause: CauseCrashLoop, Reason: fmt.Sprintf("keeps failing (%d restarts)", s.Run.Heals)}
 	}
-	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped || s.Run.Done) && s.Run.Known && s.Run.Request < u.StartRequest {
+	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped || s.Run.Done) && s.Run.Known && s.Run.Request < u.Stored.StartRequest {
 		v = Verdict{Kind: Starting, Reason: "waits for its start"}
 	}
 	v.Machine, v.Since, v.Restarts = s.Machine, cmp.Or(v.Since, s.State.Since), s.State.Restarts
@@ -139,7 +95,7 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Unknown, Cause: CauseOutdated, Reason: s.Outdated, Machine: v.Machine, Restarts: v.Restarts}
 	}
 	if !v.OK {
-		v.Code = cmp.Or(v.Code, s.Run.Hold)
+		v.Code = cmp.Or(v.Code, FindingCode(s.Run.Hold))
 	}
 	return v
 }
@@ -159,7 +115,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	switch {
 	case u.DesiredState == Inactive:
 		return Verdict{Kind: Stopped}
-	case s.Run.Serving == ServingWithdrawn:
+	case s.Run.Serving == stored.ServingWithdrawn:
 		return Verdict{Kind: Starting, Reason: "finishes its connections before a stop"}
 	case u.PausedOn(s.Machine):
 		return Verdict{Kind: Starting, Reason: "is stopped for a " + string(u.Move.Cause)}
@@ -167,9 +123,9 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Waiting, Reason: "waits for the end of its job"}
 	case s.Run.Finishing && !isTimer && state.Hash != hash:
 		return Verdict{Kind: Working, Cause: CauseJob, Reason: "finishes a run with its previous file"}
-	case state.Hash != hash && u.Leaving != "":
+	case state.Hash != hash && u.Stored.Leaving != "":
 		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
-	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Supplies[s.Machine].Hash != hash.String():
+	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Stored.Supplies[s.Machine].Hash != hash.String():
 		return Verdict{Kind: Starting, Code: code.UnitNoImage, Reason: "waits for its images"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
@@ -177,7 +133,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Cause: CauseCopy, Code: code.UnitCopying, Reason: "waits while its data enters or leaves the pool"}
 	case state.Load == "error" && s.Run.Data.Volume != "":
 		v := failing(CauseLoad, "waits for its data")
-		v.Code = s.Run.Data.Code
+		v.Code = FindingCode(s.Run.Data.Code)
 		return v
 	case state.Load == "error":
 		return failing(CauseLoad, "cannot be loaded")
@@ -255,7 +211,7 @@ func failedWith(result, detail string) Verdict {
 // IsSlow reports whether the unit has worked, and now answers too slowly for its check. Such a unit still gets
 // requests. The state is the one that the verdict is about.
 func (v Verdict) IsSlow(s UnitState) bool {
-	return v.Kind == Unhealthy && s.Run.Serving == ServingUnchecked
+	return v.Kind == Unhealthy && s.Run.Serving == stored.ServingUnchecked
 }
 
 // String returns the reason with the detail.

@@ -1,56 +1,11 @@
 package record
 
 import (
-	"fmt"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
 )
-
-// DataFault says that the files of a volume are not the data that its record names. The zero value is no fault.
-type DataFault struct {
-	Volume string `json:"volume"`
-	// Reason completes a sentence about the volume: "is missing", "is an old copy".
-	Reason string `json:"reason"`
-	// MovedTo is the name of the machine to which a move has taken the data, or "".
-	MovedTo string `json:"movedTo,omitempty"`
-	// Unreadable is true if the machine cannot tell what it has.
-	Unreadable bool `json:"unreadable,omitempty"`
-	// GivenUp is true if the files are an old copy, and a user has forgotten the newer data.
-	GivenUp bool `json:"givenUp,omitempty"`
-	// Code is the kind of the fault.
-	Code FindingCode `json:"code,omitempty"`
-}
-
-// String returns the fault as a sentence.
-func (f DataFault) String() string {
-	if f.MovedTo != "" {
-		return fmt.Sprintf("volume %s %s: the data has moved to %s", f.Volume, f.Reason, f.MovedTo)
-	}
-	return fmt.Sprintf("volume %s %s", f.Volume, f.Reason)
-}
-
-// Advice returns the next step.
-func (f DataFault) Advice() string {
-	accept := "fleetctl volume accept " + wording.ShellWord(f.Volume)
-	if f.GivenUp {
-		return "To start empty, remove that volume on the machine, or put an empty folder in its place.\n  To go on with the old copy, run: " + accept
-	}
-	switch f.Code {
-	case code.DataUnreadable:
-		return "Check the disk and Podman on that machine."
-	case code.DataNotInPool:
-		return "See the problem of its volume in: strake status"
-	case code.DataMoved:
-		return fmt.Sprintf("To use the data on %s, run: %s %s\n  Only if that is lost, go on with the old copy: %[2]s", f.MovedTo, accept, wording.ShellWord(f.MovedTo))
-	case code.DataReplaced:
-		return "The record names other files. Put those back, or go on with these: " + accept
-	}
-	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, run: " + accept
-}
 
 // Place returns the files that carry the epoch of the record. It reports false if the record has none: it binds no
 // unit, or its name stands for both a folder and a volume of Podman.

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -71,13 +72,13 @@ func (e *estate) run(application, name, text string, machines ...string) {
 
 func (e *estate) supply(name, machine, lacks string) {
 	u, err := e.reg.Unit(e.Context(), name)
-	e.check(err, e.reg.SetSupply(e.Context(), name, machine, record.Supply{Hash: u.Hash.String(), Lacks: lacks}))
+	e.check(err, e.reg.SetSupply(e.Context(), name, machine, stored.Supply{Hash: u.Hash.String(), Lacks: lacks}))
 }
 
 func (e *estate) publish(name, active string) {
 	u, err := e.reg.Unit(e.Context(), name)
 	state := unit.State{Name: name, Hash: u.Hash, Load: "loaded", Active: active}
-	e.check(err, e.reg.PublishState(e.Context(), record.UnitState{Unit: name, Machine: u.Machine, State: state, Health: "healthy", Run: record.Run{Known: true, Started: true}}, time.Hour))
+	e.check(err, e.reg.PublishState(e.Context(), record.UnitState{Unit: name, Machine: u.Machine, State: state, Health: "healthy", Run: stored.Run{Known: true, Started: true}}, time.Hour))
 }
 
 // database runs on m1, with a current copy on m2 and an automatic fail-over, unless change says otherwise.

@@ -223,7 +223,7 @@ func (j *judge) caveatsOfUnit(u record.UnitSummary, lost string) (all []caveat) 
 	target := j.machine(l.targets[u.Name])
 	c := caveat{Machine: j.Overview.MachineName(lost), Subject: u.Name}
 	c.Target = target.Name()
-	supply := u.Supplies[target.ID]
+	supply := u.Stored.Supplies[target.ID]
 	switch {
 	case target.ID == "":
 		return append(all, about(caveatNoPlace, l.after.WhyUnplaced(u.Name)))
@@ -254,7 +254,7 @@ func (j *judge) canSupply(u record.UnitSummary, target record.Machine, lost stri
 		return true
 	}
 	needsOnlyImages := len(u.Profile.Paths) == 0 && u.Profile.Owner == ""
-	return needsOnlyImages && slices.ContainsFunc(slices.Collect(maps.Keys(u.Supplies)), func(id string) bool {
+	return needsOnlyImages && slices.ContainsFunc(slices.Collect(maps.Keys(u.Stored.Supplies)), func(id string) bool {
 		isSource := id != lost && j.isInReach(id) && u.IsSupplied(id)
 		return isSource && j.machine(id).Facts["arch"] == target.Facts["arch"]
 	})
@@ -372,7 +372,7 @@ func (j *judge) plan(l *loss) {
 		}
 		u.Move = nil // the loss would end it
 		if u.Machine != l.machine && j.isInReach(u.Machine) {
-			u.Supplies = nil // the unit stays, and its supplies would take half of the time
+			u.Stored.Supplies = nil // the unit stays, and its supplies would take half of the time
 		}
 		units = append(units, u.Unit)
 	}

@@ -165,11 +165,11 @@ func (l *Layout) AddRecords(groups record.VolumeGroups, repository record.Reposi
 
 func newMember(u record.Unit) *Member {
 	m := &Member{Unit: u, links: u.Profile.Links}
-	if r := u.Rollout; r != nil && r.Links != nil && u.Hash != r.New && (r.State == record.RolloutPending || r.State == record.RolloutUpdating) {
+	if r := u.Rollout; r != nil && r.Stored.Links != nil && u.Hash != r.New && (r.State == record.RolloutPending || r.State == record.RolloutUpdating) {
 		// The group forms before the file changes, so that a new unit does not put its data elsewhere.
-		m.Stored.Provenance, m.links.Untie = m.Stored.Provenance.After(m.links, *r.Links), r.Links.Untie
-		m.links.Names, m.links.Needs = slices.Concat(m.links.Names, r.Links.Names), slices.Concat(m.links.Needs, r.Links.Needs)
-		m.links.Shares, m.links.Volumes = slices.Concat(m.links.Shares, r.Links.Shares), slices.Concat(m.links.Volumes, r.Links.Volumes)
+		m.Stored.Provenance, m.links.Untie = m.Stored.Provenance.After(m.links, *r.Stored.Links), r.Stored.Links.Untie
+		m.links.Names, m.links.Needs = slices.Concat(m.links.Names, r.Stored.Links.Names), slices.Concat(m.links.Needs, r.Stored.Links.Needs)
+		m.links.Shares, m.links.Volumes = slices.Concat(m.links.Shares, r.Stored.Links.Shares), slices.Concat(m.links.Volumes, r.Stored.Links.Volumes)
 	}
 	if m.isActive() && !u.Global() {
 		m.Group = &group{Members: []*Member{m}}
@@ -178,7 +178,7 @@ func newMember(u record.Unit) *Member {
 }
 
 func (m *Member) isActive() bool {
-	return m.DesiredState != record.Inactive && (!m.Held || m.Machine != "" || m.Global())
+	return m.DesiredState != record.Inactive && (!m.Stored.Held || m.Machine != "" || m.Global())
 }
 
 func (m *Member) isTravelling() bool {
@@ -362,7 +362,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 // Affects reports whether Schedulable can differ from [record.Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.Members[name]
-	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.Group != nil && (m.Group.tied || m.Group.require != nil || m.Group.prefer != nil || slices.ContainsFunc(m.Group.Members, (*Member).isTravelling)))
+	return m != nil && (m.Stored.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.Group != nil && (m.Group.tied || m.Group.require != nil || m.Group.prefer != nil || slices.ContainsFunc(m.Group.Members, (*Member).isTravelling)))
 }
 
 // Cluster returns the layout in the form that package schedule uses.

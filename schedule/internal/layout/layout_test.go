@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -40,7 +41,7 @@ func namesOf(units []record.Unit) (names []string) {
 func TestAMachineLoadsItsOwnUnitsAndThenTheGlobalOnesThatItAdmits(t *testing.T) {
 	stopped, guest := launched(t, "stopped.service", ""), launched(t, "guest.service", "")
 	stopped.DesiredState = record.Inactive
-	guest.Guest = &record.Guest{Machine: "m2"}
+	guest.Stored.Guest = &stored.Guest{Machine: "m2"}
 	units := []record.Unit{
 		launched(t, "all.service", "[X-Fleet]\nGlobal=true"),
 		launched(t, "shy.service", "[X-Fleet]\nGlobal=true\nConflicts=web.service"),

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -59,13 +60,13 @@ func (e Endpoint) target(f unit.Frontend) (_ netip.AddrPort, isPrivate bool) {
 // Reluctance is 0 for the copies that should get connections first.
 func (e Endpoint) Reluctance() int {
 	u, serving := e.Unit, e.State.Run.Serving
-	if serving != record.ServingUnchecked && (u.DesiredState != record.Launched || !u.Global() && !u.RunsOn(e.Machine.ID)) {
-		serving = record.ServingWithdrawn // its agent may not know yet
+	if serving != stored.ServingUnchecked && (u.DesiredState != record.Launched || !u.Global() && !u.RunsOn(e.Machine.ID)) {
+		serving = stored.ServingWithdrawn // its agent may not know yet
 	}
-	if serving == record.ServingReady && e.Machine.State != schedule.Draining {
+	if serving == stored.ServingReady && e.Machine.State != schedule.Draining {
 		return 0
 	}
-	return 1 + slices.Index([]record.Serving{record.ServingReady, record.ServingTrial, record.ServingWithdrawn, record.ServingUnchecked}, serving)
+	return 1 + slices.Index([]stored.Serving{stored.ServingReady, stored.ServingTrial, stored.ServingWithdrawn, stored.ServingUnchecked}, serving)
 }
 
 func LeastReluctance(all []Endpoint) int {
@@ -77,8 +78,8 @@ func CopiesOf(u record.Unit, states []record.UnitState, machines map[string]reco
 	for _, s := range states {
 		if m := machines[s.Machine]; m.PublicIP.IsValid() && s.State.IsActive() {
 			e := Endpoint{u, m, s}
-			if u.Guest.IsOn(m.ID) {
-				e.Unit.Ports = u.Guest.Ports
+			if u.Stored.Guest.IsOn(m.ID) {
+				e.Unit.Ports = u.Stored.Guest.Ports
 			}
 			all = append(all, e)
 		}

@@ -15,7 +15,7 @@ import (
 // steer excludes the machines that lack an image or a path of a group without a home, as long as another
 // machine may have them. After the loss of its machine, the group prefers the machines that have its images.
 func (l *Layout) steer(g *group) {
-	if g.Homed != nil || !slices.ContainsFunc(g.Members, func(m *Member) bool { return m.Supplies != nil }) {
+	if g.Homed != nil || !slices.ContainsFunc(g.Members, func(m *Member) bool { return m.Stored.Supplies != nil }) {
 		return
 	}
 	var lacking, ready []string
@@ -23,7 +23,7 @@ func (l *Layout) steer(g *group) {
 		if m.isTravelling() {
 			return
 		}
-		for id, s := range m.Supplies {
+		for id, s := range m.Stored.Supplies {
 			if Lacks(m.Unit, id) != "" && (!s.Stays || id != m.Machine) {
 				lacking = append(lacking, id)
 			} else if _, up := l.Machines[m.Machine]; !up && g.isSupplied(id) {
@@ -64,9 +64,9 @@ func (l *Layout) NeedsStandby(name string) bool {
 	if m == nil || m.Group == nil || m.Group.Homed != nil || !m.Profile.NeedsSupply() || m.Move != nil || !m.Group.isSupplied(m.Machine) {
 		return false
 	}
-	for id := range m.Supplies {
+	for id := range m.Stored.Supplies {
 		isUnfit := func(o *Member) bool {
-			_, isAsked := o.Supplies[id]
+			_, isAsked := o.Stored.Supplies[id]
 			return !l.allowed(o)[id] || o.Profile.NeedsSupply() && (!isAsked || Lacks(o.Unit, id) != "")
 		}
 		if id != m.Machine && l.Machines[id].State == schedule.Open && !slices.ContainsFunc(m.Group.Members, isUnfit) {
@@ -80,7 +80,7 @@ func (l *Layout) NeedsStandby(name string) bool {
 func (l *Layout) lacks(m *Member) string {
 	hosts := map[string][]string{} // by reason
 	for _, o := range m.Group.Members {
-		for _, id := range slices.Sorted(maps.Keys(o.Supplies)) {
+		for _, id := range slices.Sorted(maps.Keys(o.Stored.Supplies)) {
 			if _, up := l.Machines[id]; up && id != m.Machine && Lacks(o.Unit, id) != "" && !slices.Contains(hosts[Lacks(o.Unit, id)], l.MachineName(id)) {
 				hosts[Lacks(o.Unit, id)] = append(hosts[Lacks(o.Unit, id)], l.MachineName(id))
 			}
@@ -96,7 +96,7 @@ func (l *Layout) lacks(m *Member) string {
 
 // WhyNoStandby returns why no second machine can take a unit that could fail over, or "".
 func (l *Layout) WhyNoStandby(m *Member) string {
-	if !l.NeedsStandby(m.Name) || !slices.ContainsFunc(slices.Collect(maps.Keys(m.Supplies)), func(id string) bool { return Lacks(m.Unit, id) != "" }) {
+	if !l.NeedsStandby(m.Name) || !slices.ContainsFunc(slices.Collect(maps.Keys(m.Stored.Supplies)), func(id string) bool { return Lacks(m.Unit, id) != "" }) {
 		return ""
 	}
 	return l.lacks(m)
@@ -104,7 +104,7 @@ func (l *Layout) WhyNoStandby(m *Member) string {
 
 // Lacks returns why a machine cannot start the present file of a unit, or "".
 func Lacks(u record.Unit, machine string) string {
-	if s := u.Supplies[machine]; s.Lacks != "" && s.Hash == u.Hash.String() {
+	if s := u.Stored.Supplies[machine]; s.Lacks != "" && s.Hash == u.Hash.String() {
 		return s.Lacks
 	}
 	return ""

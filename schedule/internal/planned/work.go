@@ -75,7 +75,7 @@ func OfRollout(u record.Unit) Work {
 	if r == nil || r.State == record.RolloutComplete {
 		return Work{}
 	}
-	w := Work{Cause: record.MoveRollout, Units: []string{u.Name}, Keeps: r.Keeps, stage: onTrial, changed: r.Changed}
+	w := Work{Cause: record.MoveRollout, Units: []string{u.Name}, Keeps: r.Stored.Keeps, stage: onTrial, changed: r.Stored.Changed}
 	switch r.State {
 	case record.RolloutPending:
 		w.stage = pending

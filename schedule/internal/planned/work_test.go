@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -87,7 +88,7 @@ func TestWhatARolloutMeansInEachState(t *testing.T) {
 		{"just rolled back", record.RolloutFailed, oldFile, 0, "excuses-start"},
 		{"rolled back long ago", record.RolloutFailed, oldFile, time.Hour, ""},
 	} {
-		r := record.Rollout{Unit: "web", State: c.state, Old: oldFile, New: newFile, Keeps: []string{"db"}, Changed: now.Add(-c.age)}
+		r := record.Rollout{Unit: "web", State: c.state, Old: oldFile, New: newFile, Stored: stored.Rollout{Keeps: []string{"db"}, Changed: now.Add(-c.age)}}
 		if got := answers(record.Unit{Name: "web", Hash: c.file, Rollout: &r}); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}

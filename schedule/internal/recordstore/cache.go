@@ -111,7 +111,7 @@ type unitVersion struct {
 	start, moves, runs                                uint64
 	leaving, supplies                                 string
 	application, ownApplication                       record.ApplicationName
-	guest                                             *record.Guest
+	guest                                             *stored.Guest
 	held, bindsState                                  bool
 }
 
@@ -809,14 +809,18 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 		Pinned:         rec.pin,
 		Rollout:        rec.rollout,
 		Profile:        *rec.profile,
-		StartRequest:   rec.start,
-		Held:           c.records.holds.has(name),
-		Leaving:        rec.leaving(),
-		Supplies:       rec.supplies,
 		Application:    record.ApplicationOf(name, c.ownApplication),
 		OwnApplication: c.ownApplication(name),
 		Runs:           rec.runs.since(rec.created),
-		Stored:         stored.Unit{Derive: c.reg.derive, Provenance: rec.object.Provenance, Runs: rec.runs.key},
+		Stored: stored.Unit{
+			Derive:       c.reg.derive,
+			Provenance:   rec.object.Provenance,
+			Runs:         rec.runs.key,
+			StartRequest: rec.start,
+			Held:         c.records.holds.has(name),
+			Leaving:      rec.leaving(),
+			Supplies:     rec.supplies,
+		},
 	}
 	c.records.moves.addTo(&u)
 	if rec.desired != "" {
@@ -836,8 +840,9 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 		}
 	}
 	if g := rec.guest; g != nil {
-		if u.Guest = (&record.Guest{g.Machine, g.Hash, parsePorts(rec.ports[g.Machine])}); g.IsOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
-			u.Ports = u.Guest.Ports
+		u.Stored.Guest = &stored.Guest{Machine: g.Machine, Hash: g.Hash, Ports: parsePorts(rec.ports[g.Machine])}
+		if g.IsOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
+			u.Ports = u.Stored.Guest.Ports
 		}
 	}
 	if c.scope.States {

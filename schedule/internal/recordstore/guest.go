@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -16,7 +16,7 @@ type guestValue struct {
 }
 
 // decodeGuest returns nil if the value is missing or invalid.
-func decodeGuest(n *kv.Node) *record.Guest {
+func decodeGuest(n *kv.Node) *stored.Guest {
 	var v guestValue
 	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || v.Machine == "" {
 		return nil
@@ -25,11 +25,11 @@ func decodeGuest(n *kv.Node) *record.Guest {
 	if err != nil {
 		return nil
 	}
-	return &record.Guest{Machine: v.Machine, Hash: h}
+	return &stored.Guest{Machine: v.Machine, Hash: h}
 }
 
 // SetGuest starts the second copy of a unit. The file must already be in the registry.
-func (r *Registry) SetGuest(ctx context.Context, name string, g record.Guest) error {
+func (r *Registry) SetGuest(ctx context.Context, name string, g stored.Guest) error {
 	if err := checkKey(name, g.Machine); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -49,10 +50,10 @@ type unitRecord struct {
 	rollout   *record.Rollout   // immutable; nil if there is none or its value is invalid
 	start     uint64            // index of the start request, or 0
 	runs      jobRuns
-	guest     *record.Guest // immutable, and without Ports
+	guest     *stored.Guest // immutable, and without Ports
 
 	application string
-	supplies    map[string]record.Supply // immutable; nil if there are none
+	supplies    map[string]stored.Supply // immutable; nil if there are none
 
 	options *unit.Options // parsed from the unit file when first needed
 	profile *unit.Profile // valid if options is set

@@ -35,9 +35,9 @@ type rolloutValue struct {
 
 func encodeRollout(r record.Rollout) string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
-	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.Links, r.ID, r.Failed
-	v.Changed = r.Changed
-	v.Undo = r.IsUndo
+	v.Keeps, v.Links, v.ID, v.Failed = r.Stored.Keeps, r.Stored.Links, r.Stored.ID, r.Failed
+	v.Changed = r.Stored.Changed
+	v.Undo = r.Stored.IsUndo
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -55,10 +55,10 @@ func decodeRollout(name string, n kv.Node) *record.Rollout {
 		return nil
 	}
 	r := &record.Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}}
-	r.Keeps, r.Links, r.ID, r.Failed = v.Keeps, v.Links, v.ID, v.Failed
-	r.Stored = keyOf(&n)
-	r.Changed = v.Changed
-	r.IsUndo = v.Undo
+	r.Stored.Keeps, r.Stored.Links, r.Stored.ID, r.Failed = v.Keeps, v.Links, v.ID, v.Failed
+	r.Stored.Key = keyOf(&n)
+	r.Stored.Changed = v.Changed
+	r.Stored.IsUndo = v.Undo
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -98,19 +98,19 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 		if err != nil {
 			return err
 		}
-		next := record.Rollout{Unit: name, State: record.RolloutPending, New: f.Hash(), Old: u.Hash, IsUndo: isUndo}
+		next := record.Rollout{Unit: name, State: record.RolloutPending, New: f.Hash(), Old: u.Hash, Stored: stored.Rollout{IsUndo: isUndo}}
 		if links := u.Stored.Provenance.ProfileOf(name, f).Links; !stored.SameLinks(links, u.Profile.Links) {
-			next.Links = &links
+			next.Stored.Links = &links
 		}
 		if changed, _ := u.WithFile(f); len(changed.Options.Secrets) > 0 || unit.Name(name).IsQuadlet() { // writeFile has checked it
-			next.ID = rand.Text()
+			next.Stored.ID = rand.Text()
 		}
 		expected := u.Hash // the file that the unit will have without this rollout
 		if u.Rollout != nil {
 			next.Stored.Index = u.Rollout.Stored.Index
 		}
 		if u.RollingOut() {
-			next.Old, next.Machines, next.Keeps = u.Rollout.Old, u.Rollout.Machines, u.Rollout.Keeps
+			next.Old, next.Machines, next.Stored.Keeps = u.Rollout.Old, u.Rollout.Machines, u.Rollout.Stored.Keeps
 			if expected = u.Rollout.New; u.Rollout.State == record.RolloutFailed {
 				expected = u.Rollout.Old
 			}
@@ -167,15 +167,15 @@ func (r *Registry) rolloutBefore(ctx context.Context, u record.Unit) (*record.Ro
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
 // has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
 func (r *Registry) SetRollout(ctx context.Context, next record.Rollout) error {
-	if next.IsUndo && next.State == record.RolloutComplete { // first, because a client may scale as soon as the undo is complete
+	if next.Stored.IsUndo && next.State == record.RolloutComplete { // first, because a client may scale as soon as the undo is complete
 		if err := r.takeBackTemplate(ctx, next); err != nil {
 			return err
 		}
 	}
 	key := r.keys.rollout(next.Unit)
-	next.Changed = time.Time{}
+	next.Stored.Changed = time.Time{}
 	if next.State == record.RolloutUpdating || next.State == record.RolloutFailed {
-		next.Changed = time.Now().UTC()
+		next.Stored.Changed = time.Now().UTC()
 	}
 	var err error
 	if next.Stored.Index == 0 {

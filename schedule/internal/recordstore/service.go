@@ -12,7 +12,7 @@ import (
 // Endpoints returns the copies that clients should use now. The cache needs Scope.States.
 //
 // A unit that is not served counts while it is active and works, until the cluster decides to stop or to
-// move it. For the instances of a served unit, see [record.Serving].
+// move it. For the instances of a served unit, see [stored.Serving].
 func (c *Cache) Endpoints() (all []layout.Endpoint) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

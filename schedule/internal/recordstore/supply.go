@@ -6,11 +6,11 @@ import (
 	"maps"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 )
 
 // SetSupply writes the Supply of a unit on a machine.
-func (r *Registry) SetSupply(ctx context.Context, name, machine string, s record.Supply) error {
+func (r *Registry) SetSupply(ctx context.Context, name, machine string, s stored.Supply) error {
 	if err := checkKey(name, machine); err != nil {
 		return err
 	}
@@ -26,10 +26,10 @@ func (r *Registry) RemoveSupply(ctx context.Context, name, machine string) error
 }
 
 // withSupply returns a changed copy of the supplies. Without a node, it removes one or all.
-func withSupply(old map[string]record.Supply, machine string, n *kv.Node) map[string]record.Supply {
+func withSupply(old map[string]stored.Supply, machine string, n *kv.Node) map[string]stored.Supply {
 	next := maps.Collect(maps.All(old))
-	maps.DeleteFunc(next, func(id string, _ record.Supply) bool { return id == machine || machine == "" })
-	if s := (record.Supply{}); n != nil && machine != "" && json.Unmarshal([]byte(n.Value), &s) == nil {
+	maps.DeleteFunc(next, func(id string, _ stored.Supply) bool { return id == machine || machine == "" })
+	if s := (stored.Supply{}); n != nil && machine != "" && json.Unmarshal([]byte(n.Value), &s) == nil {
 		next[machine] = s
 	}
 	if len(next) == 0 {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,7 +34,7 @@ type stateValue struct {
 	WarningCode  string        `json:"warningCode,omitempty"`
 	Address      netip.Addr    `json:"address,omitzero"`
 	Private      netip.Addr    `json:"private,omitzero"`
-	Run          record.Run    `json:"run,omitzero"`
+	Run          stored.Run    `json:"run,omitzero"`
 
 	KeepsPortsPrivate bool `json:"keepsPortsPrivate,omitempty"`
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -30,7 +31,7 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 		}
 		state := record.UnitState{
 			Unit: app.Name, Machine: app.Machine, State: unit.State{Hash: app.Hash, Load: "loaded", Active: words[1]},
-			Run: record.Run{Known: !slices.Contains(words, "old"), Started: true},
+			Run: stored.Run{Known: !slices.Contains(words, "old"), Started: true},
 		}
 		if slices.Contains(words, "unhealthy") {
 			state.Health = "refused"

@@ -10,6 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -42,7 +43,7 @@ func newScene(t *testing.T) *scene {
 		Unit:    web.Name,
 		Machine: "m1",
 		State:   unit.State{Hash: web.Hash, Load: "loaded", Active: "active"},
-		Run:     record.Run{Known: true, Started: true},
+		Run:     stored.Run{Known: true, Started: true},
 	}
 	return &scene{web, state, []record.Machine{{ID: "m1"}, {ID: "m2"}}}
 }
@@ -77,7 +78,7 @@ func TestAFindingHasTheWordsOfAFileOnlyInItsReason(t *testing.T) {
 		{"data-unreadable", func(s *scene) {
 			s.state.State.Load = "error"
 			s.state.State.Error = quote
-			s.state.Run.Data = record.DataFault{Volume: "rows", Code: "data-unreadable"}
+			s.state.Run.Data = stored.DataFault{Volume: "rows", Code: "data-unreadable"}
 		}, "web.service: waits for its data on m1", quote},
 		{"unit-healed", func(s *scene) {
 			s.addMove(record.Move{Cause: record.MoveHeal, Phase: record.MoveComplete, From: "m2", To: "m1"})

@@ -1,10 +1,12 @@
-// Package stored has the parts of a record that only the store and the layout read.
+// Package stored has the parts of a record that only the store, the engine, the agents and their rules read.
 package stored
 
 import (
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/unitfile"
+	"github.com/strakeproject/strake/unit"
 )
 
 // Key is the version of the key from which a record was read. A conditional write names it.
@@ -19,6 +21,34 @@ type Unit struct {
 	Provenance Provenance
 	PortsBack  []uint16 // on the source of its move
 	Runs       Key
+
+	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
+	StartRequest uint64
+	// Held is true between Hold and Release.
+	Held bool
+	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
+	Leaving string
+	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
+	// are those of the copy.
+	Guest *Guest
+	// Supplies is by machine ID. It must not be changed.
+	Supplies map[string]Supply
+}
+
+// Rollout is the part of a rollout that only the store, the engine and the agents read.
+type Rollout struct {
+	Key
+
+	// Keeps are the units of the same group that worked before. They must work afterwards, too.
+	Keeps []string
+	// ID is set if the new file has secrets or images, which the agents fetch first. It is random.
+	ID string
+	// Changed is the time of the last write in the states updating and failed.
+	Changed time.Time
+	// IsUndo is true if the rollout takes back the one before it.
+	IsUndo bool
+	// Links are those of the new file. They are nil if they are unchanged.
+	Links *unit.Links
 }
 
 // Overview is the part of an overview that only package status reads.

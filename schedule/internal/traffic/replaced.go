@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -65,7 +66,7 @@ func (v *view) unitsBehind(s record.Service) (all []record.Unit) {
 func (v *view) hasHealthyBackend(s record.Service) bool {
 	return slices.ContainsFunc(s.Backends, func(b record.Backend) bool {
 		return slices.ContainsFunc(v.States(b.Unit), func(state record.UnitState) bool {
-			isHealthy := state.Run.Serving == record.ServingReady || state.Run.Serving == record.ServingTrial
+			isHealthy := state.Run.Serving == stored.ServingReady || state.Run.Serving == stored.ServingTrial
 			return isHealthy && state.Machine == b.Machine
 		})
 	})
@@ -100,7 +101,7 @@ func hasFailedFile(u record.Unit, s record.UnitState) bool {
 // rolloutsAround returns the units whose last rollout concerns a unit: itself, and those that may take it down.
 func (v *view) rolloutsAround(u record.Unit) []record.Unit {
 	return slices.DeleteFunc(slices.Clone(v.rollouts), func(other record.Unit) bool {
-		return other.Name != u.Name && !slices.Contains(other.Rollout.Keeps, u.Name)
+		return other.Name != u.Name && !slices.Contains(other.Rollout.Stored.Keeps, u.Name)
 	})
 }
 
@@ -114,7 +115,7 @@ func (v *view) isReplaced(u record.Unit) bool {
 // isRolledBack reports whether a unit is about to stop, and a rollout that concerned it has failed.
 func (v *view) isRolledBack(u record.Unit) bool {
 	isLeaving := func(s record.UnitState) bool {
-		return s.Run.Serving == record.ServingWithdrawn || hasFailedFile(u, s)
+		return s.Run.Serving == stored.ServingWithdrawn || hasFailedFile(u, s)
 	}
 	hasFailed := func(other record.Unit) bool { return other.Rollout.State == record.RolloutFailed }
 	return slices.ContainsFunc(v.States(u.Name), isLeaving) && slices.ContainsFunc(v.rolloutsAround(u), hasFailed)
@@ -124,7 +125,7 @@ func (v *view) isRolledBack(u record.Unit) bool {
 func (v *view) mayReturn(u record.Unit) bool {
 	states := v.States(u.Name)
 	if states == nil {
-		return cmp.Or(u.Machine, u.Leaving) != "" || u.Global()
+		return cmp.Or(u.Machine, u.Stored.Leaving) != "" || u.Global()
 	}
 	return slices.ContainsFunc(states, func(s record.UnitState) bool {
 		kind := record.Judge(u, s, "").Kind

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -90,7 +91,7 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 	v, grace := u.Verdict, Grace(u.Unit)
 	hasOldFile := v.Kind == record.Starting && !u.State.State.Hash.IsZero() && u.State.State.Hash != u.Hash
 	isCopying := slices.ContainsFunc(all, func(o Unit) bool { return o.Verdict.Cause == record.CauseCopy })
-	if u.State.Run.Serving == record.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
+	if u.State.Run.Serving == stored.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
 		delete(s.members, u.Name)
 		wake(s.begin.Add(StopLimit))
 		return false, nil

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -96,7 +97,7 @@ func TestRolloutsAndMovesHaveOneTrial(t *testing.T) {
 
 func TestATrialWaitsForTheConfirmationOfTheMachine(t *testing.T) {
 	moving := record.Unit{Move: &record.Move{}}
-	steady := record.UnitState{Run: record.Run{Steady: true}}
+	steady := record.UnitState{Run: stored.Run{Steady: true}}
 	for name, c := range map[string]struct {
 		unit trial.Unit
 		want string

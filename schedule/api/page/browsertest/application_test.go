@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -95,7 +96,7 @@ func newShops(t *testing.T) *shops {
 		must(0, c.reg.SetApplication(ctx, name, application))
 		hash := must(c.reg.Unit(ctx, name)).Hash.String()
 		for _, m := range c.machines {
-			must(0, c.reg.SetSupply(ctx, name, m.ID, record.Supply{Hash: hash}))
+			must(0, c.reg.SetSupply(ctx, name, m.ID, stored.Supply{Hash: hash}))
 		}
 	}
 	add("shop", "db.container", "cellar", "docker.io/library/postgres:17",

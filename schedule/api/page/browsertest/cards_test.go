@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -143,7 +144,7 @@ func (c *model) fail(name, machine string) {
 
 func (c *model) publish(name, machine string, s unit.State) {
 	s.Name, s.Hash, s.Load = name, must(c.reg.Unit(c.Context(), name)).Hash, "loaded"
-	state := record.UnitState{Unit: name, Machine: c.id(machine), State: s, Health: "healthy", Run: record.Run{Known: true, Started: true}}
+	state := record.UnitState{Unit: name, Machine: c.id(machine), State: s, Health: "healthy", Run: stored.Run{Known: true, Started: true}}
 	state.Run.Images = "example@sha256:5a1f09c2e7b4" + strings.Repeat("0", 52)
 	must(0, c.reg.PublishState(c.Context(), state, time.Hour))
 }

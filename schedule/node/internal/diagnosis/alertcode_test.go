@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -107,7 +108,7 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 	behind := record.Holder{Machine: "m2", Behind: true}
 	lost := rows(good, behind)
 	lost.groups[0].Fault = "the pool is gone"
-	web := func(s unit.State, run record.Run) scene {
+	web := func(s unit.State, run stored.Run) scene {
 		return scene{states: []record.UnitState{{Unit: "web.service", State: s, Run: run}}}
 	}
 	shop := func(c ingress.Certificate) scene {
@@ -139,9 +140,9 @@ func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
 			then(rows(good, record.Holder{Machine: "m2"}), "resolved copy-behind"),
 		},
 		"a unit is down for changing reasons": {
-			then(web(unit.State{Active: "inactive"}, record.Run{NoLease: "m2 has it"}), "problem unit-no-lease"),
-			then(web(unit.State{Active: "failed"}, record.Run{})),
-			then(web(unit.State{Active: "active"}, record.Run{}), "resolved unit-no-lease"),
+			then(web(unit.State{Active: "inactive"}, stored.Run{NoLease: "m2 has it"}), "problem unit-no-lease"),
+			then(web(unit.State{Active: "failed"}, stored.Run{})),
+			then(web(unit.State{Active: "active"}, stored.Run{}), "resolved unit-no-lease"),
 		},
 		"a certificate expires": {
 			then(shop(ingress.Certificate{Expires: now.Add(time.Hour), Renews: long}), "problem certificate-ends"),

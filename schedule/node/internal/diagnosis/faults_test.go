@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -124,7 +125,7 @@ func manyFaults() scene {
 		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-c-1-1", LostAfter: long},
 		{Name: "k3", Machine: "m3", Volumes: []string{"stuck"}, LostAfter: long, Time: now},
 	}
-	missing := record.Run{Data: record.DataFault{Volume: "/srv/my data", Reason: "is missing", Code: "data-missing"}}
+	missing := stored.Run{Data: stored.DataFault{Volume: "/srv/my data", Reason: "is missing", Code: "data-missing"}}
 	return scene{
 		store: record.Backup{Lacks: long},
 		groups: []record.VolumeGroup{

@@ -1,0 +1,28 @@
+package stored
+
+import "github.com/strakeproject/strake/unit"
+
+// Guest is the second copy of a unit during a move that starts first. The machine runs it as if the unit
+// were scheduled there, but does not report it as launched.
+type Guest struct {
+	Machine string
+	// Hash is the file of the copy. In a rollout it differs from the file of the unit.
+	Hash unit.Hash
+	// Ports are its dynamic ports. SetGuest does not store them: call SetPorts first.
+	Ports []uint16
+}
+
+// IsOn reports whether there is a guest, and it is on the machine.
+func (g *Guest) IsOn(machine string) bool { return g != nil && g.Machine == machine }
+
+// Supply says whether a machine has the images and paths of a unit, see [unit.Containers]. The machine of the
+// unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a
+// fail-over needs no registry. A machine keeps its Supply up to date until the engine removes it.
+type Supply struct {
+	// Hash is the file that the machine has looked at.
+	Hash string `json:"hash,omitempty"`
+	// Lacks is the reason why the machine cannot start the unit, or "".
+	Lacks string `json:"lacks,omitempty"`
+	// Stays is true if the unit must not leave for that reason, because its group has run on the machine.
+	Stays bool `json:"stays,omitempty"`
+}
