@@ -1,7 +1,5 @@
 package unit
 
-import "slices"
-
 // These values of Admit= name no application.
 const (
 	// AdmitOwn adds no container to those that each private port admits.
@@ -18,6 +16,3 @@ func (r *optionReader) admit() []string {
 	}
 	return texts(values)
 }
-
-// AdmitsAll reports whether each container of the cluster may reach the private ports of the unit.
-func (o Options) AdmitsAll() bool { return len(o.Admit) == 0 || slices.Contains(o.Admit, AdmitAll) }

@@ -4,8 +4,8 @@ import "github.com/strakeproject/strake/unit/internal/podman"
 
 // Network is the place of a container or pod on a network that spans the machines.
 type Network struct {
-	// Name is the name of the network in Podman, and Source its name in the file.
-	Name, Source string
+	// Name is the name of the network in Podman.
+	Name string
 	// Overlay is true for Driver=overlay, and false for the Podman network "flannel".
 	Overlay bool
 	// Names are the names by which the other containers of the network find the unit, in lower case.
@@ -24,7 +24,7 @@ func networksOf(b podman.Bundle) (all []Network) {
 	main := b.Parts[0]
 	for _, a := range b.Attachments(main) {
 		if a.Reach != podman.Local && podman.IsDomain(a.Name) && podman.Section(main.Name) != "Kube" {
-			n := Network{Name: a.Name, Source: a.Ref, Overlay: a.Reach == podman.Overlay}
+			n := Network{Name: a.Name, Overlay: a.Reach == podman.Overlay}
 			n.Names, n.Exposed = main.Names(a)
 			all = append(all, n)
 		}

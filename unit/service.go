@@ -51,8 +51,8 @@ func (f Frontend) String() string {
 const (
 	// MinLease is the shortest value of Options.AtMostOnce, and the meaning of AtMostOnce=yes.
 	MinLease = 20 * time.Second
-	// DefaultDrainTimeout is the default of the option DrainTimeout.
-	DefaultDrainTimeout = 30 * time.Second
+	// defaultDrainTimeout is the default of the option DrainTimeout.
+	defaultDrainTimeout = 30 * time.Second
 )
 
 func (r *optionReader) expose(o *Options) {
@@ -71,7 +71,7 @@ func (r *optionReader) expose(o *Options) {
 func (r *optionReader) drainTimeout(o *Options) {
 	d := r.duration("DrainTimeout")
 	if o.Routes != nil {
-		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)
+		o.DrainTimeout = cmp.Or(d, defaultDrainTimeout)
 	}
 	for _, v := range r.newValues("DrainTimeout") {
 		if d > 15*time.Minute { // a move gives up on a stop after 20

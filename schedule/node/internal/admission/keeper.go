@@ -128,7 +128,7 @@ func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
 	}
 	isLimited := func(name string) bool {
 		u, _ := cache.Unit(name)
-		return !u.Options.AdmitsAll()
+		return !admitsAll(u.Options)
 	}
 	for isFirst := true; ; isFirst = false {
 		changes := cache.TakeChanges()

@@ -58,7 +58,7 @@ func newPolicy(self string, units []record.Unit, states func(unit string) []reco
 			p.addClient(u, own)
 		}
 		for _, s := range fixed[u.Name] {
-			if isOn(s.Machine) && !inUse[s.Addr] && !u.Options.AdmitsAll() {
+			if isOn(s.Machine) && !inUse[s.Addr] && !admitsAll(u.Options) {
 				s.Circles = admitted(u, own)
 				servers[s.Addr] = s
 			}
@@ -69,7 +69,7 @@ func newPolicy(self string, units []record.Unit, states func(unit string) []reco
 				delete(servers, addr)
 				isPrivate := addr == s.State.Private
 				isShared := !isPrivate && isOnFlannel(u)
-				if !addr.IsValid() || isShared || u.Options.AdmitsAll() {
+				if !addr.IsValid() || isShared || admitsAll(u.Options) {
 					continue
 				}
 				servers[addr] = server{
@@ -159,4 +159,9 @@ func (c clientAddresses) update(running map[string][]netip.Addr, p policy) {
 		return p.Clients[service] == nil || slices.ContainsFunc(addresses, func(addr netip.Addr) bool { return inUse[addr] })
 	})
 	maps.Copy(c, running)
+}
+
+// admitsAll reports whether each container of the cluster may reach the private ports of the unit.
+func admitsAll(o unit.Options) bool {
+	return len(o.Admit) == 0 || slices.Contains(o.Admit, unit.AdmitAll)
 }
