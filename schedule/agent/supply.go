@@ -387,7 +387,7 @@ func (s *supplies) report(ctx context.Context, u record.Unit, p *supply, isNew b
 	if p.found == nil || u.Global() || p.waits && p.found.lack == nil {
 		return
 	}
-	next, stored := stored.Supply{Hash: u.Hash.String()}, u.Stored.Supplies[s.machine]
+	next, last := stored.Supply{Hash: u.Hash.String()}, u.Stored.Supplies[s.machine]
 	if lack := p.found.lack; lack != nil && (p.role == asStandby || p.role == toLoad && (p.waits || !lack.Doubtful)) {
 		next.Lacks, next.Stays = lack.Reason, p.role == toLoad && !isNew
 	}
@@ -396,12 +396,12 @@ func (s *supplies) report(ctx context.Context, u record.Unit, p *supply, isNew b
 	}
 	isAboutImage := p.found.lack == nil || !p.found.lack.Path
 	// The errors of a pull differ each time, for example in a port.
-	isRepeated := p.looks > 1 && isAboutImage && gist(stored.Lacks) == gist(next.Lacks)
-	isSameLack := stored.Lacks == next.Lacks || isRepeated
-	if stored.Hash == next.Hash && stored.Stays == next.Stays && isSameLack {
+	isRepeated := p.looks > 1 && isAboutImage && gist(last.Lacks) == gist(next.Lacks)
+	isSameLack := last.Lacks == next.Lacks || isRepeated
+	if last.Hash == next.Hash && last.Stays == next.Stays && isSameLack {
 		return
 	}
-	_, _ = s.chores.result(ctx, fmt.Sprint("supply ", u.Name, u.Created, stored, next), func(ctx context.Context) error {
+	_, _ = s.chores.result(ctx, fmt.Sprint("supply ", u.Name, u.Created, last, next), func(ctx context.Context) error {
 		return persist(ctx, func() error { return s.registry.SetSupply(ctx, u.Name, s.machine, next) })
 	})
 }
