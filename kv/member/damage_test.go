@@ -23,7 +23,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -368,7 +370,7 @@ func randomWrite(ctx context.Context, random *rand.Rand, m *member.Member) {
 	case kind < 90:
 		_ = v3.Compact(ctx, v3.Revision()-int64(random.IntN(5)))
 	case kind < 95:
-		_ = v3.ChangeAccess(ctx, mvcc.AccessChange{Action: []mvcc.Action{mvcc.AddRole, mvcc.DeleteRole}[random.IntN(2)], Role: dir})
+		_ = friend.Of(v3).ChangeAccess(ctx, rbac.Change{Action: []rbac.Action{rbac.AddRole, rbac.DeleteRole}[random.IntN(2)], Role: dir})
 	default:
 		_, _ = v3.SetAlarm(ctx, mvcc.Alarm{Type: mvcc.AlarmNoSpace}, true)
 		_, _ = v3.SetAlarm(context.WithoutCancel(ctx), mvcc.Alarm{Type: mvcc.AlarmNoSpace}, false)
@@ -596,7 +598,7 @@ func countLost(t *testing.T, cfg member.Config, written history) (lost int) {
 		_, v3Err := m.V3().Delete(t.Context(), mvcc.Delete{Span: mvcc.Prefix(dir)})
 		mustDo(t, errors.Join(v2Err, v3Err))
 	}
-	mustDo(t, errors.Join(m.V3().Compact(t.Context(), m.V3().Revision()), m.V3().Clean(t.Context()), m.Verify(t.Context())))
+	mustDo(t, errors.Join(m.V3().Compact(t.Context(), m.V3().Revision()), friend.Of(m.V3()).Clean(t.Context()), m.Verify(t.Context())))
 	if s := m.V3().Status(); s.Keys != 0 || s.Bytes != 0 {
 		t.Errorf("after the deletion of all keys, v3 counts %d keys and %d bytes", s.Keys, s.Bytes)
 	}

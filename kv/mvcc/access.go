@@ -9,64 +9,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/kv"
-)
-
-// Root is the name of the role that may do everything, and of the user that must have this role.
-const Root = "root"
-
-// Access has the users and roles. They are separate from those of the v2 API.
-type Access struct {
-	Enabled  bool
-	Revision uint64 // begins at 1, and grows with each change
-	Users    map[string]User
-	Roles    map[string][]Permission // each is ordered by key
-}
-
-// User is a user.
-type User struct {
-	Hash  []byte   // of the password, by bcrypt; empty if the user needs a certificate
-	Roles []string // sorted
-}
-
-// Permission allows reading or writing a span.
-type Permission struct {
-	Span
-	Rights Rights
-}
-
-// Rights is a set of Read and Write.
-type Rights uint8
-
-// The rights. The values are stored.
-const (
-	Read Rights = 1 << iota
-	Write
-)
-
-// AccessChange is one change of the users and roles. Each Action names the fields that it uses.
-type AccessChange struct {
-	Action     Action
-	User, Role string     `json:",omitempty"`
-	Hash       []byte     `json:",omitempty"`
-	Permission Permission `json:",omitzero"`
-}
-
-// Action is the kind of an AccessChange.
-type Action string
-
-// The actions. The values are stored in the log.
-const (
-	Enable           Action = "enable"
-	Disable          Action = "disable"
-	AddUser          Action = "add-user"          // User, Hash
-	DeleteUser       Action = "delete-user"       // User
-	SetPassword      Action = "set-password"      // User, Hash
-	GrantRole        Action = "grant-role"        // User, Role
-	RevokeRole       Action = "revoke-role"       // User, Role
-	AddRole          Action = "add-role"          // Role
-	DeleteRole       Action = "delete-role"       // Role
-	GrantPermission  Action = "grant-permission"  // Role, Permission
-	RevokePermission Action = "revoke-permission" // Role, the Span of Permission
+	"github.com/strakeproject/strake/kv/internal/rbac"
 )
 
 // caller is the sender of a request.
@@ -78,22 +21,23 @@ type caller struct {
 // As returns the store with the permissions of a user. The empty name is a stranger. The caller must have
 // verified the name. While access control is disabled, all users may do everything.
 //
-// A Store that does not come from As may always do everything.
-func (s *Store) As(user string) *Store { return s.storeFor(caller{true, user}) }
+// Compact, Defragment, Export, Import and SetAlarm need the role root. Leases needs the right to read the keys of
+// all leases. A Store that does not come from As may always do everything.
+func (s plumbing) As(user string) *Store { return s.storeFor(caller{true, user}) }
 
-// User returns the argument of [Store.As].
+// User returns the argument of As.
 func (s plumbing) User() string { return s.caller.user }
 
 // Access returns the users and roles that this member has applied. It needs no permission. Do not modify
 // the result.
-func (s *Store) Access() *Access { return &s.currentHead().Access }
+func (s plumbing) Access() *rbac.Access { return &s.currentHead().Access }
 
 // CheckRoot fails with ErrUserEmpty or ErrPermissionDenied unless the user has the role root, as far as this
 // member knows.
 func (s plumbing) CheckRoot() error { return s.currentHead().checkRoot(s.caller) }
 
 // ChangeAccess changes the users and roles. It needs the role root.
-func (s *Store) ChangeAccess(ctx context.Context, c AccessChange) error {
+func (s plumbing) ChangeAccess(ctx context.Context, c rbac.Change) error {
 	b, _ := json.Marshal(c) // cannot fail for this type
 	_, err := s.proposeAsRoot(ctx, appendBytes(s.command(codeAccess, len(b)), b))
 	return err
@@ -130,7 +74,7 @@ func (s *settings) checkUser(c caller) error {
 }
 
 func (s *settings) unrestricted(c caller) bool {
-	return !c.checked || !s.Access.Enabled || slices.Contains(s.Access.Users[c.user].Roles, Root)
+	return !c.checked || !s.Access.Enabled || slices.Contains(s.Access.Users[c.user].Roles, rbac.Root)
 }
 
 func (s *settings) checkRoot(c caller) error {
@@ -141,12 +85,12 @@ func (s *settings) checkRoot(c caller) error {
 }
 
 // checkSpan requires that the user's permissions together cover a span, for each of the rights.
-func (s *settings) checkSpan(c caller, span Span, rights Rights) error {
+func (s *settings) checkSpan(c caller, span Span, rights rbac.Rights) error {
 	if err := s.checkUser(c); err != nil || s.unrestricted(c) {
 		return err
 	}
-	for _, right := range []Rights{Read, Write} {
-		if rights&right != 0 && !s.Access.covers(c.user, span, right) {
+	for _, right := range []rbac.Rights{rbac.Read, rbac.Write} {
+		if rights&right != 0 && !covers(&s.Access, c.user, span, right) {
 			return ErrPermissionDenied
 		}
 	}
@@ -154,18 +98,19 @@ func (s *settings) checkSpan(c caller, span Span, rights Rights) error {
 }
 
 // covers walks from the first key of a span to its end, from one permission to the next.
-func (a *Access) covers(user string, span Span, right Rights) bool {
+func covers(a *rbac.Access, user string, span Span, right rbac.Rights) bool {
 	for at, moved := span.Key, true; moved; {
 		moved = false
 		for _, role := range a.Users[user].Roles {
 			for _, p := range a.Roles[role] {
-				if p.Rights&right == 0 || !p.contains(at) {
+				allowed := spanOf(p)
+				if p.Rights&right == 0 || !allowed.contains(at) {
 					continue
 				}
-				if at, moved = p.End, true; p.single() {
+				if at, moved = p.End, true; allowed.single() {
 					at = slices.Concat(p.Key, []byte{0})
 				}
-				if p.endless() || !span.contains(at) {
+				if allowed.endless() || !span.contains(at) {
 					return true
 				}
 			}
@@ -174,28 +119,30 @@ func (a *Access) covers(user string, span Span, right Rights) bool {
 	return false
 }
 
+func spanOf(p rbac.Permission) Span { return Span{Key: p.Key, End: p.End} }
+
 // checkKeys checks the permissions for the keys that an Op names, in both branches.
 func (s *settings) checkKeys(c caller, o Op) error {
 	if err := s.checkUser(c); err != nil || s.unrestricted(c) {
 		return err
 	}
-	writing := func(previous bool) Rights {
+	writing := func(previous bool) rbac.Rights {
 		if previous {
-			return Read | Write
+			return rbac.Read | rbac.Write
 		}
-		return Write
+		return rbac.Write
 	}
 	return o.each(func(o Op) (err error) {
 		switch {
 		case o.Range != nil:
-			return s.checkSpan(c, o.Range.Span, Read)
+			return s.checkSpan(c, o.Range.Span, rbac.Read)
 		case o.Put != nil:
 			return s.checkSpan(c, Span{Key: o.Put.Key}, writing(o.Put.Previous))
 		case o.Delete != nil:
 			return s.checkSpan(c, o.Delete.Span, writing(o.Delete.Previous))
 		}
 		for i := 0; i < len(o.Txn.If) && err == nil; i++ {
-			err = s.checkSpan(c, o.Txn.If[i].Span, Read)
+			err = s.checkSpan(c, o.Txn.If[i].Span, rbac.Read)
 		}
 		return err
 	})
@@ -210,12 +157,12 @@ func (v *view) checkOp(c caller, o Op) error {
 		if o.Put == nil || o.Put.Lease == 0 {
 			return nil
 		}
-		return v.checkLease(c, o.Put.Lease, Write)
+		return v.checkLease(c, o.Put.Lease, rbac.Write)
 	})
 }
 
 // checkLease checks the permissions for all keys of a lease.
-func (v *view) checkLease(c caller, id kv.LeaseID, rights Rights) error {
+func (v *view) checkLease(c caller, id kv.LeaseID, rights rbac.Rights) error {
 	if err := v.checkUser(c); err != nil || v.unrestricted(c) {
 		return err
 	}
@@ -226,24 +173,24 @@ func (v *view) checkLease(c caller, id kv.LeaseID, rights Rights) error {
 	return err
 }
 
-func (x *applier) changeAccess(c AccessChange) error {
+func (x *applier) changeAccess(c rbac.Change) error {
 	if err := x.checkRoot(x.caller); err != nil {
 		return err
 	}
-	a := Access{Enabled: x.Access.Enabled, Revision: x.Access.Revision + 1, Users: map[string]User{}, Roles: map[string][]Permission{}}
+	a := rbac.Access{Enabled: x.Access.Enabled, Revision: x.Access.Revision + 1, Users: map[string]rbac.User{}, Roles: map[string][]rbac.Permission{}}
 	maps.Copy(a.Users, x.Access.Users)
 	maps.Copy(a.Roles, x.Access.Roles)
 	var err error
 	switch c.Action {
-	case Enable, Disable:
-		if a.Enabled == (c.Action == Enable) {
+	case rbac.Enable, rbac.Disable:
+		if a.Enabled == (c.Action == rbac.Enable) {
 			return nil
 		}
-		err = a.toggle()
-	case AddUser, DeleteUser, SetPassword, GrantRole, RevokeRole:
-		err = a.changeUser(c)
-	case AddRole, DeleteRole, GrantPermission, RevokePermission:
-		err = a.changeRole(c)
+		err = toggleAccess(&a)
+	case rbac.AddUser, rbac.DeleteUser, rbac.SetPassword, rbac.GrantRole, rbac.RevokeRole:
+		err = changeUser(&a, c)
+	case rbac.AddRole, rbac.DeleteRole, rbac.GrantPermission, rbac.RevokePermission:
+		err = changeRole(&a, c)
 	default:
 		err = ErrInvalidAccessChange
 	}
@@ -253,13 +200,13 @@ func (x *applier) changeAccess(c AccessChange) error {
 	return err
 }
 
-func (a *Access) toggle() error {
-	root, exists := a.Users[Root]
+func toggleAccess(a *rbac.Access) error {
+	root, exists := a.Users[rbac.Root]
 	switch a.Enabled = !a.Enabled; {
 	case !a.Enabled:
 	case !exists:
 		return ErrNoRootUser
-	case !slices.Contains(root.Roles, Root):
+	case !slices.Contains(root.Roles, rbac.Root):
 		return ErrNoRootRole
 	default:
 		a.Revision-- // as in etcd
@@ -268,29 +215,29 @@ func (a *Access) toggle() error {
 }
 
 // changeUser and changeRole modify the maps, but not the slices in them, which readers share.
-func (a *Access) changeUser(c AccessChange) error {
+func changeUser(a *rbac.Access, c rbac.Change) error {
 	u, exists := a.Users[c.User]
 	_, roleExists := a.Roles[c.Role]
 	i, granted := slices.BinarySearch(u.Roles, c.Role)
 	switch {
-	case c.Action == AddUser && c.User == "":
+	case c.Action == rbac.AddUser && c.User == "":
 		return ErrUserEmpty
-	case c.Action == AddUser && exists:
+	case c.Action == rbac.AddUser && exists:
 		return ErrUserExists
-	case c.Action != AddUser && !exists:
+	case c.Action != rbac.AddUser && !exists:
 		return ErrUserNotFound
-	case a.Enabled && c.User == Root && (c.Action == DeleteUser || c.Action == RevokeRole && c.Role == Root):
+	case a.Enabled && c.User == rbac.Root && (c.Action == rbac.DeleteUser || c.Action == rbac.RevokeRole && c.Role == rbac.Root):
 		return ErrInvalidAccessChange
-	case c.Action == DeleteUser:
+	case c.Action == rbac.DeleteUser:
 		delete(a.Users, c.User)
 		return nil
-	case c.Action == AddUser, c.Action == SetPassword:
+	case c.Action == rbac.AddUser, c.Action == rbac.SetPassword:
 		u.Hash = c.Hash
-	case c.Action == RevokeRole && !granted:
+	case c.Action == rbac.RevokeRole && !granted:
 		return ErrRoleNotGranted
-	case c.Action == RevokeRole:
+	case c.Action == rbac.RevokeRole:
 		u.Roles = slices.Concat(u.Roles[:i], u.Roles[i+1:])
-	case !roleExists && c.Role != Root:
+	case !roleExists && c.Role != rbac.Root:
 		return ErrRoleNotFound
 	case granted:
 		a.Revision--
@@ -301,30 +248,30 @@ func (a *Access) changeUser(c AccessChange) error {
 	return nil
 }
 
-func (a *Access) changeRole(c AccessChange) error {
+func changeRole(a *rbac.Access, c rbac.Change) error {
 	old, exists := a.Roles[c.Role]
 	p := c.Permission
-	others := slices.DeleteFunc(slices.Clone(old), func(o Permission) bool { return bytes.Equal(o.Key, p.Key) && bytes.Equal(o.End, p.End) })
+	others := slices.DeleteFunc(slices.Clone(old), func(o rbac.Permission) bool { return bytes.Equal(o.Key, p.Key) && bytes.Equal(o.End, p.End) })
 	switch {
-	case c.Action == AddRole && c.Role == "":
+	case c.Action == rbac.AddRole && c.Role == "":
 		return ErrRoleEmpty
-	case c.Action == AddRole && exists:
+	case c.Action == rbac.AddRole && exists:
 		return ErrRoleExists
-	case c.Action == AddRole:
+	case c.Action == rbac.AddRole:
 		a.Roles[c.Role] = nil
-	case c.Action == DeleteRole && a.Enabled && c.Role == Root, c.Action == GrantPermission && (len(p.Key) == 0 || p.empty()):
+	case c.Action == rbac.DeleteRole && a.Enabled && c.Role == rbac.Root, c.Action == rbac.GrantPermission && (len(p.Key) == 0 || spanOf(p).empty()):
 		return ErrInvalidAccessChange
 	case !exists:
 		return ErrRoleNotFound
-	case c.Action == DeleteRole:
+	case c.Action == rbac.DeleteRole:
 		delete(a.Roles, c.Role)
 		for name, u := range a.Users {
 			u.Roles = slices.DeleteFunc(slices.Clone(u.Roles), func(role string) bool { return role == c.Role })
 			a.Users[name] = u
 		}
-	case c.Action == GrantPermission:
+	case c.Action == rbac.GrantPermission:
 		a.Roles[c.Role] = append(others, p)
-		slices.SortStableFunc(a.Roles[c.Role], func(a, b Permission) int { return bytes.Compare(a.Key, b.Key) })
+		slices.SortStableFunc(a.Roles[c.Role], func(a, b rbac.Permission) int { return bytes.Compare(a.Key, b.Key) })
 	case len(others) == len(old):
 		return ErrPermissionNotGranted
 	default:

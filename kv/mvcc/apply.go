@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/internal/stored"
 	"github.com/strakeproject/strake/raftstore"
@@ -133,14 +134,14 @@ func (x *applier) command(code byte, d *stored.Decoder) (res Result, err error) 
 		alarm, active := Alarm{Member: d.Uvarint(), Type: AlarmType(d.Byte())}, d.Byte() != 0
 		run = func() (err error) { res.Succeeded, err = x.setAlarm(alarm, active); return err }
 	case codeAccess:
-		var change AccessChange
+		var change rbac.Change
 		decodeJSON(d, &change)
 		run = func() error { return x.changeAccess(change) }
 	case codeSecret:
 		secret := d.Bytes()
 		run = func() error { x.setSecret(secret); return nil }
 	case codeImport:
-		var access Access
+		var access rbac.Access
 		revision := d.Varint()
 		decodeJSON(d, &access)
 		run = func() error { return x.beginImport(revision, access) }

@@ -20,9 +20,9 @@ const (
 	codeRevoke   // lease
 	codeExpire   // term, last log index that has granted one of the leases, leases
 	codeAlarm    // member, type, active
-	codeAccess   // AccessChange as JSON
+	codeAccess   // rbac.Change as JSON
 	codeSecret   // bytes
-	codeImport   // revision, Access as JSON
+	codeImport   // revision, rbac.Access as JSON
 	codeImported // pairs of key and record
 	endOfCodes
 )

@@ -9,12 +9,13 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // Compact gives up the history before a revision. Reads and watches of older revisions then fail. The leader
-// frees their space in the background, see [Store.Clean]. Compact needs the role root.
+// frees their space in the background.
 //
 // Errors: ErrCompacted if the history does not reach further back, and ErrFutureRevision.
 func (s *Store) Compact(ctx context.Context, revision int64) error {
@@ -23,7 +24,7 @@ func (s *Store) Compact(ctx context.Context, revision int64) error {
 }
 
 // Clean returns when no compacted version counts for the quota.
-func (s *Store) Clean(ctx context.Context) error {
+func (s plumbing) Clean(ctx context.Context) error {
 	for goal := s.currentHead().compacted; s.currentHead().cleaned < goal; {
 		if _, err := s.propose(ctx, s.command(codeClean, 0)); err != nil {
 			return err
@@ -32,13 +33,13 @@ func (s *Store) Clean(ctx context.Context) error {
 	return nil
 }
 
-// Defragment calls Clean, and then returns the space of all deleted data to the file system of this member.
-// A member also does this by itself after a large compaction. Defragment needs the role root.
+// Defragment waits until no compacted version counts for the quota. It then returns the space of all deleted data
+// to the file system of this member. A member also does this by itself after a large compaction.
 func (s *Store) Defragment(ctx context.Context) error {
 	if err := s.currentHead().checkRoot(s.caller); err != nil {
 		return err
 	}
-	if err := s.Clean(ctx); err != nil {
+	if err := friend.Of(s).Clean(ctx); err != nil {
 		return err
 	}
 	db := s.db.Acquire()
@@ -49,7 +50,7 @@ func (s *Store) Defragment(ctx context.Context) error {
 	return db.Reclaim(ctx)
 }
 
-func (s *Store) cleanWhenDirty(ctx context.Context) error {
+func (s plumbing) cleanWhenDirty(ctx context.Context) error {
 	if err := s.Clean(ctx); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"iter"
 	"math"
 
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
@@ -16,14 +17,15 @@ import (
 // to and from the snapshot files of etcd.
 type Dump struct {
 	Revision int64
-	Access   Access
-	Leases   []Lease
+	// Access is opaque. It has the users and roles of the v3 API.
+	Access rbac.Access
+	Leases []Lease
 	// Keys yields each key once, and ends at an error. Each KeyValue is valid until the next one.
 	Keys iter.Seq2[*KeyValue, error]
 }
 
 // Export passes the state of this member to a callback. The Dump is valid during the call, which should be
-// short: a member that receives a snapshot waits for it. Export needs the role root.
+// short: a member that receives a snapshot waits for it.
 func (s *Store) Export(ctx context.Context, use func(Dump) error) error {
 	if err := s.awaitCaughtUp(ctx); err != nil {
 		return err
@@ -85,7 +87,7 @@ func (s *Store) Import(ctx context.Context, d Dump) error {
 	return err
 }
 
-func (x *applier) beginImport(revision int64, access Access) error {
+func (x *applier) beginImport(revision int64, access rbac.Access) error {
 	switch err := x.checkRoot(x.caller); {
 	case err != nil:
 		return err

@@ -34,7 +34,7 @@ const (
 	ErrNotEmpty       Error = "the store is not empty"
 )
 
-// Errors of access control.
+// Errors of access control. Only the clients of package kv/rpc have users.
 const (
 	ErrPermissionDenied     Error = "permission denied"
 	ErrUserEmpty            Error = "user name is empty"

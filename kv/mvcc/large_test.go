@@ -103,7 +103,7 @@ func TestAnInterruptedLargeEntryIsAppliedOnce(t *testing.T) {
 			}
 		}
 		st := store.Status()
-		return position, fmt.Sprint(st.Revision, st.Keys, st.Bytes, must(store.Hash(ctx, 0)), must(store.Hash(ctx, int64(filled))), must(store.Hash(ctx, st.Revision-1)))
+		return position, fmt.Sprint(st.Revision, st.Keys, st.Bytes, must(friend.Of(store).Hash(ctx, 0)), must(friend.Of(store).Hash(ctx, int64(filled))), must(friend.Of(store).Hash(ctx, st.Revision-1)))
 	}
 	_, want := apply(t.TempDir(), 4, -1)
 	for _, c := range []struct {

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
@@ -107,7 +108,7 @@ func (s *Store) KeepAlive(ctx context.Context, ids ...kv.LeaseID) ([]Lease, erro
 	if h := s.currentHead(); h.checkRoot(s.caller) != nil {
 		err := s.inView(ctx, func(v *view) (err error) {
 			for i := 0; i < len(ids) && err == nil; i++ {
-				err = v.checkLease(s.caller, ids[i], Write)
+				err = v.checkLease(s.caller, ids[i], rbac.Write)
 			}
 			return err
 		})
@@ -143,7 +144,7 @@ func (s *Store) TimeToLive(ctx context.Context, id kv.LeaseID, withKeys bool) (s
 	}
 	err = s.inView(ctx, func(v *view) error {
 		if err = v.checkUser(s.caller); err == nil && withKeys {
-			err = v.checkLease(s.caller, id, Read)
+			err = v.checkLease(s.caller, id, rbac.Read)
 		}
 		if err == nil && withKeys {
 			st.Keys, err = v.attached(id)
@@ -161,7 +162,7 @@ func (s *Store) TimeToLive(ctx context.Context, id kv.LeaseID, withKeys bool) (s
 	return st, nil
 }
 
-// Leases returns all leases, ordered by ID. It needs the right to read all their keys.
+// Leases returns all leases, ordered by ID.
 func (s *Store) Leases(ctx context.Context) (all []Lease, err error) {
 	if err := s.Sync(ctx); err != nil {
 		return nil, err
@@ -171,7 +172,7 @@ func (s *Store) Leases(ctx context.Context) (all []Lease, err error) {
 			all, err = v.allLeases()
 		}
 		for i := 0; i < len(all) && err == nil; i++ {
-			err = v.checkLease(s.caller, all[i].ID, Read)
+			err = v.checkLease(s.caller, all[i].ID, rbac.Read)
 		}
 		return err
 	})
@@ -236,7 +237,7 @@ func (x *applier) grant(id kv.LeaseID, seconds int64) error {
 }
 
 func (x *applier) revoke(id kv.LeaseID) error {
-	if err := x.checkLease(x.caller, id, Write); err != nil {
+	if err := x.checkLease(x.caller, id, rbac.Write); err != nil {
 		return err
 	}
 	if x.lease(id) == nil {

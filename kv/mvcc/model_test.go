@@ -171,7 +171,7 @@ func TestRandomRequestsAgreeWithAModel(t *testing.T) {
 		}
 		must(store.Do(ctx, put("last", "")))
 		res := must(store.Delete(ctx, mvcc.Delete{Span: mvcc.Prefix("")}))
-		must(0, errors.Join(store.Compact(ctx, res.Revision), store.Clean(ctx)))
+		must(0, errors.Join(store.Compact(ctx, res.Revision), friend.Of(store).Clean(ctx)))
 		if st := store.Status(); st.Bytes != 0 || st.Keys != 0 {
 			t.Errorf("seed %d: an empty, compacted store has %d keys and %d bytes", seed, st.Keys, st.Bytes)
 		}

@@ -39,7 +39,7 @@ const (
 	AlarmCorrupt
 )
 
-// Status needs no quorum and no permission.
+// Status needs no quorum.
 func (s *Store) Status() Status {
 	h := s.currentHead()
 	return Status{
@@ -48,7 +48,7 @@ func (s *Store) Status() Status {
 	}
 }
 
-// SetAlarm raises or clears an alarm, and reports whether that was a change. It needs the role root.
+// SetAlarm raises or clears an alarm, and reports whether that was a change.
 func (s *Store) SetAlarm(ctx context.Context, a Alarm, active bool) (changed bool, err error) {
 	cmd := binary.AppendUvarint(s.command(codeAlarm, 0), a.Member)
 	res, err := s.proposeAsRoot(ctx, appendBool(append(cmd, byte(a.Type)), active))
@@ -87,7 +87,7 @@ func (x *applier) setAlarm(a Alarm, active bool) (changed bool, err error) {
 
 // Hash returns a checksum of all keys at a revision, from the state of this member. All members must return
 // the same checksum. It needs the role root.
-func (s *Store) Hash(ctx context.Context, revision int64) (sum uint32, err error) {
+func (s plumbing) Hash(ctx context.Context, revision int64) (sum uint32, err error) {
 	err = s.inView(ctx, func(v *view) error {
 		if revision <= 0 {
 			revision = v.revision

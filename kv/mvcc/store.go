@@ -51,7 +51,7 @@ type Store struct {
 	caller caller
 }
 
-// core is what all results of [Store.As] share.
+// core is what all results of [plumbing.As] share.
 type core struct {
 	cfg           Config
 	replicator    state.Replicator

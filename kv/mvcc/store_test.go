@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -146,7 +147,7 @@ func TestAFullStoreWorksAgainAfterACompaction(t *testing.T) {
 		_, err = store.Do(ctx, put("a", strings.Repeat("x", 1000)))
 	}
 	wantError(t, "ten writes", err, mvcc.ErrNoSpace)
-	must(0, errors.Join(store.Compact(ctx, store.Revision()), store.Clean(ctx)))
+	must(0, errors.Join(store.Compact(ctx, store.Revision()), friend.Of(store).Clean(ctx)))
 	wantError(t, "during the alarm", failure(store.Do(ctx, put("b", ""))), mvcc.ErrNoSpace)
 	must(store.SetAlarm(ctx, store.Status().Alarms[0], false))
 	must(store.Do(ctx, put("b", "")))
@@ -173,22 +174,22 @@ func TestAWatchBehindACompactionEndsAndHasNoProgress(t *testing.T) {
 func TestAUserMayUseOnlyTheUnionOfItsRanges(t *testing.T) {
 	store, ctx := open(t, "", mvcc.Config{}), t.Context()
 	span := func(key, end string) mvcc.Span { return mvcc.Span{Key: []byte(key), End: []byte(end)} }
-	for _, c := range []mvcc.AccessChange{
-		{Action: mvcc.AddUser, User: "root"},
-		{Action: mvcc.GrantRole, User: "root", Role: "root"},
-		{Action: mvcc.AddUser, User: "app"},
-		{Action: mvcc.AddRole, Role: "r"},
-		{Action: mvcc.GrantRole, User: "app", Role: "r"},
-		{Action: mvcc.GrantPermission, Role: "r", Permission: mvcc.Permission{Span: span("a", "c"), Rights: mvcc.Read | mvcc.Write}},
-		{Action: mvcc.GrantPermission, Role: "r", Permission: mvcc.Permission{Span: span("c", "e"), Rights: mvcc.Read}},
-		{Action: mvcc.Enable},
+	for _, c := range []rbac.Change{
+		{Action: rbac.AddUser, User: "root"},
+		{Action: rbac.GrantRole, User: "root", Role: "root"},
+		{Action: rbac.AddUser, User: "app"},
+		{Action: rbac.AddRole, Role: "r"},
+		{Action: rbac.GrantRole, User: "app", Role: "r"},
+		{Action: rbac.GrantPermission, Role: "r", Permission: rbac.Permission{Key: []byte("a"), End: []byte("c"), Rights: rbac.Read | rbac.Write}},
+		{Action: rbac.GrantPermission, Role: "r", Permission: rbac.Permission{Key: []byte("c"), End: []byte("e"), Rights: rbac.Read}},
+		{Action: rbac.Enable},
 	} {
-		must(0, store.ChangeAccess(ctx, c))
+		must(0, friend.Of(store).ChangeAccess(ctx, c))
 	}
-	app, l := store.As("app"), must(store.Grant(ctx, mvcc.Lease{TTL: time.Hour}))
+	app, l := friend.Of(store).As("app"), must(store.Grant(ctx, mvcc.Lease{TTL: time.Hour}))
 	must(store.Put(ctx, mvcc.Put{Key: []byte("z"), Lease: l.ID}))
 	must(app.Do(ctx, txn(put("b", ""), get(span("a", "e")))))
-	wantError(t, "a stranger", failure(store.As("").Do(ctx, get(mvcc.Key("a")))), mvcc.ErrUserEmpty)
+	wantError(t, "a stranger", failure(friend.Of(store).As("").Do(ctx, get(mvcc.Key("a")))), mvcc.ErrUserEmpty)
 	_, _, refusedWatch := friend.Of(app).NewStream().Watch(0, mvcc.Watch{Span: mvcc.Prefix("")})
 	for what, err := range map[string]error{
 		"a longer range":    failure(app.Do(ctx, get(span("a", "f")))),
@@ -201,7 +202,7 @@ func TestAUserMayUseOnlyTheUnionOfItsRanges(t *testing.T) {
 		"its keys":          failure(app.TimeToLive(ctx, l.ID, true)),
 		"a compaction":      app.Compact(ctx, 2),
 		"an export":         app.Export(ctx, func(mvcc.Dump) error { return nil }),
-		"a role for itself": app.ChangeAccess(ctx, mvcc.AccessChange{Action: mvcc.GrantRole, User: "app", Role: "root"}),
+		"a role for itself": friend.Of(app).ChangeAccess(ctx, rbac.Change{Action: rbac.GrantRole, User: "app", Role: "root"}),
 	} {
 		wantError(t, what, err, mvcc.ErrPermissionDenied)
 	}
@@ -227,7 +228,7 @@ func FuzzNoCommandStopsAMember(f *testing.F) {
 	_, _ = store.Do(ctx, txn(put("b", "1"), txn(get(mvcc.Prefix("")))))
 	_, _ = store.Delete(ctx, mvcc.Delete{Span: mvcc.Prefix("b")})
 	_ = store.Compact(ctx, 3)
-	_ = store.ChangeAccess(ctx, mvcc.AccessChange{Action: mvcc.AddUser, User: "u"})
+	_ = friend.Of(store).ChangeAccess(ctx, rbac.Change{Action: rbac.AddUser, User: "u"})
 	_, _ = store.Revoke(ctx, 1)
 	for i, cmd := range r.commands {
 		f.Add(cmd, uint(i))

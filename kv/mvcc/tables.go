@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
@@ -53,7 +54,7 @@ type head struct {
 
 // settings is the part of the state that changes rarely. It is immutable, and stored as JSON.
 type settings struct {
-	Access Access
+	Access rbac.Access
 	Alarms []Alarm `json:",omitempty"`
 	Secret []byte  `json:",omitempty"`
 }
@@ -70,7 +71,7 @@ func (h *head) append(b []byte) []byte {
 }
 
 func emptyHead() head {
-	return head{revision: 1, compacted: -1, cleaned: -1, settings: &settings{Access: Access{Revision: 1}}}
+	return head{revision: 1, compacted: -1, cleaned: -1, settings: &settings{Access: rbac.Access{Revision: 1}}}
 }
 
 func readHead(r pebble.Reader) (head, error) {

@@ -11,7 +11,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 )
 
 // Watch describes a watch.
@@ -52,7 +54,7 @@ type Changes struct {
 }
 
 // Watch yields the changes of a span until ctx ends. The watch begins with the loop. The last element has an
-// error: ErrCompacted, ErrClosed, ErrEmptyWatch, the error of ctx, or missing permissions.
+// error: ErrCompacted, ErrClosed, ErrEmptyWatch, or the error of ctx.
 func (s *Store) Watch(ctx context.Context, w Watch) iter.Seq2[Changes, error] {
 	return func(yield func(Changes, error) bool) {
 		if err := s.awaitCaughtUp(ctx); err != nil {
@@ -122,7 +124,7 @@ func (s *stream) Watch(id int64, spec Watch) (_, revision int64, _ error) {
 		spec.Key = []byte{0}
 	}
 	head := s.store.currentHead()
-	switch err := head.checkSpan(s.store.caller, spec.Span, Read); {
+	switch err := head.checkSpan(s.store.caller, spec.Span, rbac.Read); {
 	case spec.From < 0:
 		return 0, 0, ErrCompacted
 	case err != nil:
@@ -155,8 +157,8 @@ func (s *stream) Watch(id int64, spec Watch) (_, revision int64, _ error) {
 // maxRecentLag is the number of revisions up to which a new watch looks at each recent event.
 const maxRecentLag = 100
 
-// As gives later watches the permissions of a user, see [Store.As]. The running ones go on.
-func (s *stream) As(user string) { s.store = s.store.As(user) }
+// As gives later watches the permissions of a user, see [plumbing.As]. The running ones go on.
+func (s *stream) As(user string) { s.store = friend.Of(s.store).As(user) }
 
 // Cancel removes a watch, and reports whether it existed.
 func (s *stream) Cancel(id int64) bool {

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -19,13 +20,13 @@ type authService struct {
 	*Server
 }
 
-func (s authService) change(ctx context.Context, c mvcc.AccessChange) (*pb.ResponseHeader, error) {
-	err := storeOf(ctx).ChangeAccess(ctx, c)
+func (s authService) change(ctx context.Context, c rbac.Change) (*pb.ResponseHeader, error) {
+	err := friend.Of(storeOf(ctx)).ChangeAccess(ctx, c)
 	return s.now(), err
 }
 
 // changePassword hashes the password before the change enters the log.
-func (s authService) changePassword(ctx context.Context, c mvcc.AccessChange, password, hashed string) (_ *pb.ResponseHeader, err error) {
+func (s authService) changePassword(ctx context.Context, c rbac.Change, password, hashed string) (_ *pb.ResponseHeader, err error) {
 	if password != "" || hashed == "" {
 		c.Hash, err = s.hashPassword(ctx, password)
 	} else if c.Hash, err = base64.StdEncoding.DecodeString(hashed); err != nil {
@@ -38,11 +39,11 @@ func (s authService) changePassword(ctx context.Context, c mvcc.AccessChange, pa
 }
 
 // latest returns the users and roles to root, or to a user for whom own is true.
-func (s authService) latest(ctx context.Context, own func(name string, u mvcc.User) bool) (*mvcc.Access, error) {
+func (s authService) latest(ctx context.Context, own func(name string, u rbac.User) bool) (*rbac.Access, error) {
 	if err := s.store.Sync(ctx); err != nil {
 		return nil, err
 	}
-	access, store := s.store.Access(), friend.Of(storeOf(ctx))
+	access, store := s.access(), friend.Of(storeOf(ctx))
 	if u, exists := access.Users[store.User()]; exists && own != nil && own(store.User(), u) {
 		return access, nil
 	}
@@ -50,24 +51,24 @@ func (s authService) latest(ctx context.Context, own func(name string, u mvcc.Us
 }
 
 func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.Enable})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.Enable})
 	return &pb.AuthEnableResponse{Header: h}, err
 }
 
 func (s authService) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) (*pb.AuthDisableResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.Disable})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.Disable})
 	return &pb.AuthDisableResponse{Header: h}, err
 }
 
 func (s authService) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
 	err := s.store.Sync(ctx)
-	access := s.store.Access()
+	access := s.access()
 	return &pb.AuthStatusResponse{Header: s.now(), Enabled: access.Enabled, AuthRevision: access.Revision}, err
 }
 
 func (s authService) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (resp *pb.AuthUserAddResponse, err error) {
 	resp = &pb.AuthUserAddResponse{}
-	if c := (mvcc.AccessChange{Action: mvcc.AddUser, User: r.Name}); r.Options.GetNoPassword() {
+	if c := (rbac.Change{Action: rbac.AddUser, User: r.Name}); r.Options.GetNoPassword() {
 		resp.Header, err = s.change(ctx, c)
 	} else {
 		resp.Header, err = s.changePassword(ctx, c, r.Password, r.HashedPassword)
@@ -82,7 +83,7 @@ func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 		return nil, err
 	}
 	resp = &pb.AuthUserChangePasswordResponse{}
-	if c := (mvcc.AccessChange{Action: mvcc.SetPassword, User: r.Name}); len(access.Users[r.Name].Hash) == 0 {
+	if c := (rbac.Change{Action: rbac.SetPassword, User: r.Name}); len(access.Users[r.Name].Hash) == 0 {
 		resp.Header, err = s.change(ctx, c)
 	} else {
 		resp.Header, err = s.changePassword(ctx, c, r.Password, r.HashedPassword)
@@ -91,22 +92,22 @@ func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 }
 
 func (s authService) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest) (*pb.AuthUserDeleteResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.DeleteUser, User: r.Name})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.DeleteUser, User: r.Name})
 	return &pb.AuthUserDeleteResponse{Header: h}, err
 }
 
 func (s authService) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequest) (*pb.AuthUserGrantRoleResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.GrantRole, User: r.User, Role: r.Role})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.GrantRole, User: r.User, Role: r.Role})
 	return &pb.AuthUserGrantRoleResponse{Header: h}, err
 }
 
 func (s authService) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.RevokeRole, User: r.Name, Role: r.Role})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.RevokeRole, User: r.Name, Role: r.Role})
 	return &pb.AuthUserRevokeRoleResponse{Header: h}, err
 }
 
 func (s authService) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
-	access, err := s.latest(ctx, func(name string, _ mvcc.User) bool { return name == r.Name })
+	access, err := s.latest(ctx, func(name string, _ rbac.User) bool { return name == r.Name })
 	if err != nil {
 		return nil, err
 	}
@@ -126,12 +127,12 @@ func (s authService) UserList(ctx context.Context, _ *pb.AuthUserListRequest) (*
 }
 
 func (s authService) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.AddRole, Role: r.Name})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.AddRole, Role: r.Name})
 	return &pb.AuthRoleAddResponse{Header: h}, err
 }
 
 func (s authService) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest) (*pb.AuthRoleDeleteResponse, error) {
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.DeleteRole, Role: r.Role})
+	h, err := s.change(ctx, rbac.Change{Action: rbac.DeleteRole, Role: r.Role})
 	return &pb.AuthRoleDeleteResponse{Header: h}, err
 }
 
@@ -140,19 +141,19 @@ func (s authService) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGran
 		return nil, rpctypes.ErrGRPCPermissionNotGiven
 	}
 	// The rights are one more than the type: READ is 0, WRITE 1 and READWRITE 2.
-	p := mvcc.Permission{Span: mvcc.Span{Key: r.Perm.Key, End: r.Perm.RangeEnd}, Rights: mvcc.Rights(r.Perm.PermType + 1)}
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.GrantPermission, Role: r.Name, Permission: p})
+	p := rbac.Permission{Key: r.Perm.Key, End: r.Perm.RangeEnd, Rights: rbac.Rights(r.Perm.PermType + 1)}
+	h, err := s.change(ctx, rbac.Change{Action: rbac.GrantPermission, Role: r.Name, Permission: p})
 	return &pb.AuthRoleGrantPermissionResponse{Header: h}, err
 }
 
 func (s authService) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {
-	p := mvcc.Permission{Span: mvcc.Span{Key: r.Key, End: r.RangeEnd}}
-	h, err := s.change(ctx, mvcc.AccessChange{Action: mvcc.RevokePermission, Role: r.Role, Permission: p})
+	p := rbac.Permission{Key: r.Key, End: r.RangeEnd}
+	h, err := s.change(ctx, rbac.Change{Action: rbac.RevokePermission, Role: r.Role, Permission: p})
 	return &pb.AuthRoleRevokePermissionResponse{Header: h}, err
 }
 
 func (s authService) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
-	access, err := s.latest(ctx, func(_ string, u mvcc.User) bool { return slices.Contains(u.Roles, r.Role) })
+	access, err := s.latest(ctx, func(_ string, u rbac.User) bool { return slices.Contains(u.Roles, r.Role) })
 	if err != nil {
 		return nil, err
 	}
@@ -160,8 +161,8 @@ func (s authService) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 	if !exists {
 		return nil, mvcc.ErrRoleNotFound
 	}
-	if r.Role == mvcc.Root {
-		permissions = []mvcc.Permission{{Span: mvcc.Span{End: []byte{0}}, Rights: mvcc.Read | mvcc.Write}}
+	if r.Role == rbac.Root {
+		permissions = []rbac.Permission{{End: []byte{0}, Rights: rbac.Read | rbac.Write}}
 	}
 	resp := &pb.AuthRoleGetResponse{Header: s.now()}
 	for _, p := range permissions {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
@@ -91,7 +92,7 @@ func (s *Server) do(ctx context.Context, size int, o mvcc.Op) (mvcc.Result, erro
 func (s kvService) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	err := storeOf(ctx).Compact(ctx, r.Revision)
 	if err == nil && r.Physical {
-		err = s.store.Clean(ctx)
+		err = friend.Of(s.store).Clean(ctx)
 	}
 	return &pb.CompactionResponse{Header: s.now()}, err
 }

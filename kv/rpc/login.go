@@ -21,6 +21,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/auth"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -56,26 +57,29 @@ func (t *tokens) use(token string, issued time.Time, ttl time.Duration) bool {
 	return true
 }
 
+// access returns the users and roles that this member has applied.
+func (s *Server) access() *rbac.Access { return friend.Of(s.store).Access() }
+
 // guarded reports whether the users of the v2 API protect the v3 API.
-func (s *Server) guarded(access *mvcc.Access) bool {
+func (s *Server) guarded(access *rbac.Access) bool {
 	return !access.Enabled && s.cfg.V2Auth != nil && s.cfg.V2Auth.Enabled()
 }
 
 // identify returns the store with the permissions of the sender of a call. While access control is enabled,
 // it fails for a stranger. With anyAge it also accepts a token that has not been used for long.
 func (s *Server) identify(ctx context.Context, anyAge bool) (*mvcc.Store, error) {
-	access := s.store.Access()
+	access := s.access()
 	if !access.Enabled && !s.guarded(access) {
 		return s.stranger, nil
 	}
 	name, err := s.userOf(ctx, access, anyAge)
 	if err != nil && !errors.Is(err, mvcc.ErrUserEmpty) && s.cfg.Member.Status().Leader != 0 && s.store.Sync(ctx) == nil {
-		name, err = s.userOf(ctx, s.store.Access(), anyAge) // the user may be new to this member
+		name, err = s.userOf(ctx, s.access(), anyAge) // the user may be new to this member
 	}
-	return s.store.As(name), err
+	return friend.Of(s.store).As(name), err
 }
 
-func (s *Server) userOf(ctx context.Context, access *mvcc.Access, anyAge bool) (string, error) {
+func (s *Server) userOf(ctx context.Context, access *rbac.Access, anyAge bool) (string, error) {
 	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 && values[0] != "" {
 			return s.verify(ctx, access, strings.TrimPrefix(values[0], "Bearer "), anyAge)
@@ -92,7 +96,7 @@ func (s *Server) userOf(ctx context.Context, access *mvcc.Access, anyAge bool) (
 }
 
 // credential returns what the tokens of a user depend on.
-func (s *Server) credential(access *mvcc.Access, name string) (text string, exists bool) {
+func (s *Server) credential(access *rbac.Access, name string) (text string, exists bool) {
 	if s.guarded(access) {
 		text, exists = s.cfg.V2Auth.AdminStamp(name)
 		return "v2 " + text, exists
@@ -101,7 +105,7 @@ func (s *Server) credential(access *mvcc.Access, name string) (text string, exis
 	return "v3 " + string(user.Hash), exists
 }
 
-func (s *Server) sign(ctx context.Context, access *mvcc.Access, name string, issued int64) (string, error) {
+func (s *Server) sign(ctx context.Context, access *rbac.Access, name string, issued int64) (string, error) {
 	credential, exists := s.credential(access, name)
 	if !exists {
 		return "", rpctypes.ErrGRPCInvalidAuthToken
@@ -113,7 +117,7 @@ func (s *Server) sign(ctx context.Context, access *mvcc.Access, name string, iss
 	return claims + "." + base64.RawURLEncoding.EncodeToString(mac.Sum(nil)), err
 }
 
-func (s *Server) verify(ctx context.Context, access *mvcc.Access, token string, anyAge bool) (string, error) {
+func (s *Server) verify(ctx context.Context, access *rbac.Access, token string, anyAge bool) (string, error) {
 	user, rest, _ := strings.Cut(token, ".")
 	number, _, _ := strings.Cut(rest, ".")
 	name, _ := base64.RawURLEncoding.DecodeString(user) // a malformed token differs from the signed one
@@ -130,7 +134,7 @@ func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 		return nil, err
 	}
 	// The token is signed first. So it is invalid if the password changes during the check.
-	access := s.store.Access()
+	access := s.access()
 	guarded := s.guarded(access)
 	if !access.Enabled && !guarded {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
@@ -192,7 +196,7 @@ func (s *Server) requireRoot(ctx context.Context) error {
 // CheckAdmin keeps the v2 API from being a way around the users of v3: a stranger could add a member, and so
 // get all keys. While access control is enabled, it returns auth.ErrDenied for all but the role root.
 func (s *Server) CheckAdmin(ctx context.Context, cred auth.Credentials) error {
-	access, name := s.store.Access(), cred.CommonName
+	access, name := s.access(), cred.CommonName
 	if !access.Enabled {
 		return nil
 	}
@@ -202,7 +206,8 @@ func (s *Server) CheckAdmin(ctx context.Context, cred auth.Credentials) error {
 			return err
 		}
 	}
-	if friend.Of(s.store.As(name)).CheckRoot() != nil {
+	store := friend.Of(s.store).As(name)
+	if friend.Of(store).CheckRoot() != nil {
 		return auth.ErrDenied
 	}
 	return nil

@@ -84,7 +84,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	if revision <= 0 {
 		revision = st.Revision
 	}
-	sum, err := storeOf(ctx).Hash(ctx, revision)
+	sum, err := friend.Of(storeOf(ctx)).Hash(ctx, revision)
 	return &pb.HashKVResponse{Header: s.header(max(st.Revision, revision)), Hash: sum, CompactRevision: st.Compacted, HashRevision: revision}, err
 }
 

@@ -31,6 +31,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -130,7 +131,7 @@ func New(cfg Config) *Server {
 		cfg.BcryptCost = bcrypt.DefaultCost
 	}
 	s := &Server{
-		cfg: cfg, store: cfg.Member.V3(), stranger: cfg.Member.V3().As(""), routes: map[string]route{},
+		cfg: cfg, store: cfg.Member.V3(), stranger: friend.Of(cfg.Member.V3()).As(""), routes: map[string]route{},
 		bcrypts: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
 	}
 	if member, ok := cfg.Member.(interface{ CaughtUp() <-chan struct{} }); ok {

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/rbac"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -125,7 +126,7 @@ func readTables(tx *bbolt.Tx) (d mvcc.Dump, err error) {
 	for _, key := range keysCompacted {
 		d.Revision = max(d.Revision, firstNumber(tx.Bucket(bucketMeta).Get(key)))
 	}
-	d.Access = mvcc.Access{Revision: 1, Users: map[string]mvcc.User{}, Roles: map[string][]mvcc.Permission{}}
+	d.Access = rbac.Access{Revision: 1, Users: map[string]rbac.User{}, Roles: map[string][]rbac.Permission{}}
 	if b := tx.Bucket(bucketAuth); b != nil {
 		d.Access.Enabled = bytes.Equal(b.Get(keyAuthEnabled), []byte{1})
 		d.Access.Revision = uint64(max(1, firstNumber(b.Get(keyAuthRevision))))
@@ -146,16 +147,16 @@ func readTables(tx *bbolt.Tx) (d mvcc.Dump, err error) {
 		if slices.Sort(u.Roles); u.Options.GetNoPassword() {
 			u.Password = nil
 		}
-		d.Access.Users[string(name)] = mvcc.User{Hash: u.Password, Roles: u.Roles}
+		d.Access.Users[string(name)] = rbac.User{Hash: u.Password, Roles: u.Roles}
 		return err
 	})
 	each(bucketRoles, func(name, value []byte) error {
 		var role authpb.Role
-		var permissions []mvcc.Permission
+		var permissions []rbac.Permission
 		err := proto.Unmarshal(value, &role)
 		for _, p := range role.KeyPermission {
 			if uint32(p.PermType) <= uint32(authpb.Permission_READWRITE) {
-				permissions = append(permissions, mvcc.Permission{Span: mvcc.Span{Key: p.Key, End: p.RangeEnd}, Rights: mvcc.Rights(p.PermType + 1)})
+				permissions = append(permissions, rbac.Permission{Key: p.Key, End: p.RangeEnd, Rights: rbac.Rights(p.PermType + 1)})
 			}
 		}
 		d.Access.Roles[string(name)] = permissions
