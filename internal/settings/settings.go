@@ -18,6 +18,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/window"
 	"github.com/strakeproject/strake/internal/yamllimit"
 )
@@ -27,8 +28,6 @@ const (
 	File = "/etc/strake.yaml"
 	// Mode is that of a new File, which can have the secret URL of a webhook.
 	Mode = 0o600
-	// minElectionTimeout equals cluster.DefaultElectionTimeout, whose package has the whole store.
-	minElectionTimeout = 1250 * time.Millisecond
 )
 
 // Defaults documents each field of Settings, and is the only source of its default.
@@ -174,9 +173,9 @@ func (c *Settings) Check() (err error) {
 		return errors.New("store.members must be 1, 3, 5 or 7")
 	case c.Store.ReplaceAfter < 5*time.Second:
 		return errors.New("store.replace-after must be at least 5s")
-	case c.Store.ElectionTimeout < minElectionTimeout || c.Store.ElectionTimeout > 30*time.Second:
+	case c.Store.ElectionTimeout < election.DefaultTimeout || c.Store.ElectionTimeout > 30*time.Second:
 		return errors.New("store.election-timeout must be from 1.25s to 30s")
-	case c.Store.ElectionTimeout > minElectionTimeout && c.Machine.TTL < 8*c.Store.ElectionTimeout:
+	case c.Store.ElectionTimeout > election.DefaultTimeout && c.Machine.TTL < 8*c.Store.ElectionTimeout:
 		return fmt.Errorf("with this store.election-timeout, machine.ttl must be at least %v", 8*c.Store.ElectionTimeout)
 	case !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):
 		return errors.New("network.backend must be wireguard, vxlan or host-gw")

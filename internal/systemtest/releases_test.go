@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
@@ -266,7 +267,7 @@ func TestTheRollbackWindowAndABackupKeepTheLevel(t *testing.T) {
 		time.Sleep(10 * cfg.ElectionTimeout)
 		var backup bytes.Buffer
 		ok(t, member.Backup(t.Context(), cfg.DataDir, t.TempDir(), &backup))
-		if hold := m.MemberLevels(t.Context())[0].Hold; m.Level() != 0 || !strings.Contains(hold, "may go back") || !strings.Contains(backup.String(), `{"format":1,`) {
+		if hold := friend.Of(m).Node().MemberLevels(t.Context())[0].Hold; m.Level() != 0 || !strings.Contains(hold, "may go back") || !strings.Contains(backup.String(), `{"format":1,`) {
 			t.Errorf("level %d, hold %q: want level 0, a hold, and a backup of format 1", m.Level(), hold)
 		}
 		passed.Store(int64(time.Hour))
@@ -274,7 +275,7 @@ func TestTheRollbackWindowAndABackupKeepTheLevel(t *testing.T) {
 	})
 }
 
-// trial is a cluster.LevelHolder.
+// trial is for cluster.Config.HoldLevel.
 type trial struct{ passed atomic.Bool }
 
 func (h *trial) HoldLevel() error {
@@ -323,7 +324,7 @@ func TestASpareHoldsTheLevelBack(t *testing.T) {
 	t.Parallel()
 	onFakeClock(t, func(t testing.TB) {
 		var first, second trial
-		cfg := cluster.Config{Dir: unpack(t, "5ace910") + "/machine", ClientPort: 22379, PeerPort: 22380, Interval: 200 * time.Millisecond, LevelHolder: &first}
+		cfg := cluster.Config{Dir: unpack(t, "5ace910") + "/machine", ClientPort: 22379, PeerPort: 22380, Interval: 200 * time.Millisecond, HoldLevel: first.HoldLevel}
 		id, ctx := must(trust.Load(cfg.Dir)), t.Context()
 		node := runMachine(t, cfg, id)
 		must(node.Store().Set(ctx, "/_cluster/store/size", "1", kv.SetOptions{}))
@@ -331,7 +332,7 @@ func TestASpareHoldsTheLevelBack(t *testing.T) {
 		defer l.Close()
 		server := &http.Server{Handler: id.JoinHandler(node.Store()), BaseContext: sockets.BaseContext(ctx)}
 		go server.Serve(l)
-		cfg.Dir, cfg.LevelHolder = t.TempDir(), &second
+		cfg.Dir, cfg.HoldLevel = t.TempDir(), second.HoldLevel
 		token := must(id.NewToken(ctx, node.Store(), time.Hour))
 		spare := must(trust.Join(ctx, cfg.Dir, l.Addr().String(), token, trust.Machine{Name: "m2", ID: "m2", Addr: netip.MustParseAddr("127.23.79.3")}))
 		wantHold := func(reason string) {

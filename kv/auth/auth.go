@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -62,12 +64,6 @@ func (e *Error) Error() string { return "auth: " + e.Message }
 type Config struct {
 	// Store contains the users and roles, and the keys that they protect.
 	Store kv.Store
-	// MaxChecks is the number of concurrent password checks. Default: half the number of
-	// processors, at least 1.
-	MaxChecks int
-	// MaxWaiting is the number of requests that may wait for a password check. The default
-	// is 64. If it is negative, no request waits.
-	MaxWaiting int
 	// Cost is the bcrypt cost for new passwords. Default: 10, as in etcd. Tests can use 4.
 	Cost int
 	// Logger receives errors of the store. Default: no logging.
@@ -80,6 +76,7 @@ type Config struct {
 //	store --watch--> follow --------+
 //	changes: read, compare and swap +--> current --> CheckKey, CheckAdmin
 type Authority struct {
+	door
 	cfg       Config
 	passwords *passwords
 
@@ -97,18 +94,25 @@ type version struct {
 	index uint64
 }
 
+// plumbing has the methods of an Authority that only kv/rpc calls.
+type plumbing struct{ *Authority }
+
+type door = friend.Door[plumbing]
+
+// maxWaitingChecks is the number of requests that may wait for a password check.
+const maxWaitingChecks = 64
+
 // Open reads the users and roles and starts to watch them. The Authority continues to work after
 // ctx has ended. Close it when you no longer need it.
 func Open(ctx context.Context, cfg Config) (*Authority, error) {
-	cfg.MaxWaiting = max(cmp.Or(cfg.MaxWaiting, 64), 0)
-	cfg.MaxChecks = max(cfg.MaxChecks, 0)
 	cfg.Cost = cmp.Or(cfg.Cost, bcryptCost)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	a := &Authority{
 		cfg:       cfg,
-		passwords: newPasswords(cfg.Cost, cfg.MaxChecks, cfg.MaxWaiting),
+		passwords: newPasswords(cfg.Cost, max(1, runtime.GOMAXPROCS(0)/2), maxWaitingChecks),
 		done:      make(chan struct{}),
 	}
+	a.door = friend.NewDoor(plumbing{a})
 	a.current.Store(&version{state: &state{}})
 	watching, stop := context.WithCancel(context.Background())
 	a.stop = stop
@@ -256,7 +260,7 @@ func (a *Authority) CheckAdmin(ctx context.Context, cred Credentials) error {
 
 // AdminStamp reports whether a user has the role root. The stamp changes with the user's password, and
 // reveals nothing about it. Sign it into a token, so that the token ends with the password.
-func (a *Authority) AdminStamp(name string) (stamp string, isAdmin bool) {
+func (a plumbing) AdminStamp(name string) (stamp string, isAdmin bool) {
 	user, ok := a.current.Load().account(name)
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(user.Hash))), ok && slices.Contains(user.Roles, RootRole)
 }

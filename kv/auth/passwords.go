@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -9,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"runtime"
 	"strings"
 	"sync"
 
@@ -56,7 +54,6 @@ type check struct {
 }
 
 func newPasswords(cost, concurrent, maxWaiting int) *passwords {
-	concurrent = cmp.Or(concurrent, max(1, runtime.GOMAXPROCS(0)/2))
 	p := &passwords{
 		cost: cost, slots: make(chan struct{}, concurrent), maxWaiting: maxWaiting,
 		correct: make(map[string]mac), checks: make(map[checkKey]*check),

@@ -16,18 +16,25 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 )
 
 // Client is a kv.Store over HTTP. It is safe for concurrent use. It has no goroutines of its
 // own.
 type Client struct {
+	door
 	cfg       Config
 	transport http.RoundTripper
 	logger    *slog.Logger
 	endpoints atomic.Pointer[endpoints]
 	timeouts  atomic.Pointer[timeouts]
 }
+
+// plumbing has the methods of a Client that only kv/cluster calls.
+type plumbing struct{ *Client }
+
+type door = friend.Door[plumbing]
 
 // timeouts are the current values of Config.Timeout and Config.WatchRenewal.
 type timeouts struct {
@@ -50,7 +57,8 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{cfg: cfg, transport: cfg.Transport, logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}
-	c.SetTimeouts(cfg.Timeout, cfg.WatchRenewal)
+	c.door = friend.NewDoor(plumbing{c})
+	friend.Of(c).SetTimeouts(cfg.Timeout, cfg.WatchRenewal)
 	if c.transport == nil {
 		connect := min(c.timeouts.Load().request, maxConnectTime)
 		c.transport = &http.Transport{
@@ -68,7 +76,7 @@ func New(cfg Config) (*Client, error) {
 }
 
 // SetTimeouts replaces Config.Timeout and Config.WatchRenewal for later requests. Zero means the default.
-func (c *Client) SetTimeouts(timeout, watchRenewal time.Duration) {
+func (c plumbing) SetTimeouts(timeout, watchRenewal time.Duration) {
 	c.timeouts.Store(&timeouts{cmp.Or(timeout, 10*time.Second), cmp.Or(watchRenewal, 30*time.Second)})
 }
 

@@ -91,21 +91,18 @@ type Config struct {
 	// intervals. Default: 1 s, scaled.
 	Interval time.Duration
 	// ElectionTimeout is how long a member waits for a heartbeat of the leader. The heartbeats, the checks and
-	// the timeouts of requests grow with it. Minimum: [DefaultElectionTimeout]. Default: a sixteenth of
+	// the timeouts of requests grow with it. Minimum: 1.25 s. Default: a sixteenth of
 	// the timing of the cluster, also after a change of the timing.
 	ElectionTimeout time.Duration
-	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
-	// rises as soon as all machines support it.
-	LevelHolder LevelHolder
+	// HoldLevel returns an error while this machine may go back to its previous version, see [Level]. It must not
+	// block. Default: the level rises as soon as all machines support it.
+	HoldLevel func() error
 	// CheckCgroup returns an error if a client of [Node.ServeGateway] may not use the store. It gets the client's control
 	// group, without the part that this process shares. Default: the gateway refuses all containers.
 	CheckCgroup func(ctx context.Context, cgroup string) error
 	// Logger receives changes of the members, and errors. Default: no logging.
 	Logger *slog.Logger
 }
-
-// DefaultElectionTimeout is 1.25 s, which suits a local network.
-const DefaultElectionTimeout = election.DefaultTimeout
 
 func (c Config) dataDir() string { return filepath.Join(c.Dir, "store") }
 
@@ -142,7 +139,7 @@ func (c Config) member(self trust.Machine) member.Config {
 		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
 		V3: mvcc.Config{Retention: v3Retention},
 		// Heartbeats are most of the work of an idle machine.
-		HeartbeatInterval: election.Scale(c.ElectionTimeout, DefaultElectionTimeout) / 5, ElectionTimeout: election.Scale(c.ElectionTimeout, DefaultElectionTimeout),
+		HeartbeatInterval: election.Scale(c.ElectionTimeout, election.DefaultTimeout) / 5, ElectionTimeout: election.Scale(c.ElectionTimeout, election.DefaultTimeout),
 	}
 }
 

@@ -102,8 +102,8 @@ func (n *Node) tryLevel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
 	o := offer{Level: kv.MaxLevel}
-	if n.cfg.LevelHolder != nil {
-		if err := n.cfg.LevelHolder.HoldLevel(); err != nil {
+	if n.cfg.HoldLevel != nil {
+		if err := n.cfg.HoldLevel(); err != nil {
 			o.Hold = err.Error()
 		}
 	}
@@ -116,13 +116,6 @@ func (n *Node) tryLevel(ctx context.Context) error {
 		return err
 	}
 	return friend.Of(n.id).RaiseLevel(ctx, n.client, l.Current+1, ready)
-}
-
-// LevelHolder can keep the level of the cluster from rising.
-type LevelHolder interface {
-	// HoldLevel returns an error while this machine may go back to its previous version. It must not
-	// block.
-	HoldLevel() error
 }
 
 // holdStoreLevel makes the level of the store wait for the spares.

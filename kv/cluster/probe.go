@@ -98,7 +98,7 @@ func (c Config) ports(m trust.Machine) []string {
 }
 
 // CheckPorts returns an error unless this machine reaches both ports of the store on a member or a spare.
-func (n *Node) CheckPorts(ctx context.Context, m trust.Machine) error {
+func (n plumbing) CheckPorts(ctx context.Context, m trust.Machine) error {
 	d := n.dialer()
 	settings := n.id.Client()
 	settings.NextProtos = []string{probeProtocol, "http/1.1"}

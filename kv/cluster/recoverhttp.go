@@ -182,7 +182,7 @@ func (c *controller) state() (s machineState, err error) {
 		if m.Err() != nil { // the next check tells whether it starts again
 			return s, errStarting
 		}
-		last, err := m.LastEntry()
+		last, err := friend.Of(m).Node().LastEntry()
 		s.Position = position{c.epoch(), last.Term, last.Index}
 		return s, err
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
@@ -67,7 +68,7 @@ func (s Status) stayingVoters() []Member {
 func (n *Node) hasSpare(ctx context.Context, s Status) bool {
 	return len(firstOf(ctx, 1, n.id.Machines(), func(ctx context.Context, machine trust.Machine) bool {
 		m, listed := s.On(machine)
-		return (!listed || m.Learner) && n.CheckPorts(ctx, machine) == nil
+		return (!listed || m.Learner) && friend.Of(n).CheckPorts(ctx, machine) == nil
 	})) > 0
 }
 

@@ -38,7 +38,7 @@ func (n *Node) followTiming(ctx context.Context) {
 func (n *Node) applyTiming() {
 	n.retiming.Lock()
 	defer n.retiming.Unlock()
-	n.client.SetTimeouts(n.scale(requestTimeout), n.scale(5*time.Second))
+	friend.Of(n.client).SetTimeouts(n.scale(requestTimeout), n.scale(5*time.Second))
 	if m := n.Member(); m != nil {
 		friend.Of(m).SetElectionTimeout(n.electionTimeout())
 	}

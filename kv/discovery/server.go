@@ -28,8 +28,6 @@ type ServerConfig struct {
 	URL string
 	// Metrics serves GET /metrics. Default: status 404.
 	Metrics http.Handler
-	// Rand is the source of new tokens. Default: crypto/rand.Reader.
-	Rand io.Reader
 	// Logger receives errors. Default: no logging.
 	Logger *slog.Logger
 }
@@ -51,7 +49,6 @@ const (
 // NewServer returns a Server.
 func NewServer(cfg ServerConfig) *Server {
 	cfg.URL = strings.TrimSuffix(cfg.URL, "/")
-	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Server{cfg: cfg, mux: http.NewServeMux()}
 	s.mux.HandleFunc("/new", s.serveNew)
@@ -105,9 +102,7 @@ func requestURL(r *http.Request) string {
 
 func (s *Server) newToken(ctx context.Context, size int) (string, error) {
 	b := make([]byte, tokenBytes)
-	if _, err := io.ReadFull(s.cfg.Rand, b); err != nil {
-		return "", err
-	}
+	_, _ = rand.Read(b) // never fails
 	token := hex.EncodeToString(b)
 	_, err := s.cfg.Store.Create(ctx, kv.Join(registry, token, configDir, "size"), strconv.Itoa(size), kv.CreateOptions{})
 	return token, err

@@ -12,11 +12,6 @@ import (
 // Level returns the level of the cluster, see [kv.MaxLevel] and [raftstore.Levels].
 func (m *Member) Level() int { return m.node.Level() }
 
-// MemberLevels asks each member whether it keeps the level from rising.
-func (m *Member) MemberLevels(ctx context.Context) []raftstore.MemberLevel {
-	return m.node.MemberLevels(ctx)
-}
-
 // checkFormats refuses the data of a later version without changing a file. It leaves all other errors
 // to the code that opens the member.
 func (c *Config) checkFormats(ctx context.Context) error {

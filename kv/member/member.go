@@ -332,9 +332,6 @@ func (m *Member) Leader() uint64 { return m.node.Status().Leader }
 // Status returns the raft status of this member.
 func (m *Member) Status() raftstore.Status { return m.node.Status() }
 
-// LastEntry returns the end of this member's log, see [raftstore.Node.LastEntry].
-func (m *Member) LastEntry() (raftstore.LogPosition, error) { return m.node.LastEntry() }
-
 // TransferLeadership makes another member the leader, if this one leads. It waits for the new leader.
 func (m *Member) TransferLeadership(ctx context.Context, to uint64) error {
 	ctx, cancel := m.withTimeout(ctx)

@@ -16,7 +16,7 @@ type door = friend.Door[plumbing]
 
 var _ stats.Source = plumbing{}
 
-// Node returns the raft node, for its metrics.
+// Node returns the raft node, for its metrics and the end of its log.
 func (m plumbing) Node() *raftstore.Node { return m.node }
 
 // SetElectionTimeout replaces Config.ElectionTimeout while the member runs. The time between two heartbeats

@@ -98,7 +98,7 @@ func (s *Server) userOf(ctx context.Context, access *rbac.Access, anyAge bool) (
 // credential returns what the tokens of a user depend on.
 func (s *Server) credential(access *rbac.Access, name string) (text string, exists bool) {
 	if s.guarded(access) {
-		text, exists = s.cfg.V2Auth.AdminStamp(name)
+		text, exists = friend.Of(s.cfg.V2Auth).AdminStamp(name)
 		return "v2 " + text, exists
 	}
 	user, exists := access.Users[name]

@@ -102,10 +102,8 @@ type TLS struct {
 	// AllowAnonymous lets any host connect although CAFile is set, unless ClientCertAuth is true. The server logs
 	// a warning. Default: off.
 	AllowAnonymous bool
-	// AllowedNames are the accepted names in the required certificates, in any field. Default: all.
-	AllowedNames []string
-	// AllowedCNs and AllowedHostnames replace AllowedNames with the rules of etcd. A certificate must have
-	// one of these common names, or be valid for one of these hosts. Default: none.
+	// AllowedCNs and AllowedHostnames restrict the required certificates, as in etcd. A certificate must have
+	// one of these common names, or be valid for one of these hosts. Default: no restriction.
 	AllowedCNs, AllowedHostnames []string
 	// ClientCertFile and ClientKeyFile are for outgoing connections. Default: CertFile and KeyFile.
 	ClientCertFile, ClientKeyFile string

@@ -81,7 +81,7 @@ func (f *TLS) isOpen(prefix string, log *slog.Logger) bool {
 
 // names returns all allowed names. httppeer demands a certificate with one of them in any field.
 func (f *TLS) names() []string {
-	return slices.Concat(f.AllowedNames, f.AllowedCNs, f.AllowedHostnames)
+	return slices.Concat(f.AllowedCNs, f.AllowedHostnames)
 }
 
 // checkName returns the check that follows: the name must be in the right field.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
@@ -197,7 +198,7 @@ func (c *Config) check() (err error) {
 		return errors.New("field Services needs the Systemd of the system")
 	case own.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
-	case c.ElectionTimeout > cluster.DefaultElectionTimeout && own.TTL < 8*c.ElectionTimeout:
+	case c.ElectionTimeout > election.DefaultTimeout && own.TTL < 8*c.ElectionTimeout:
 		return errors.New("TTL is less than eight times ElectionTimeout")
 	case own.DeadAfter < lookout.MinDeadAfter:
 		return fmt.Errorf("DeadAfter is less than %v", lookout.MinDeadAfter)
@@ -238,7 +239,7 @@ func (c *NetworkConfig) encode() string {
 func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
 		Dir: c.Dir, InnerAddr: c.found.Inner, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter, ElectionTimeout: c.ElectionTimeout,
-		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program, new(osHold)}, Logger: c.Logger,
+		RecoveryPort: c.Ports.API, HoldLevel: levelHolder{c.Program, new(osHold)}.HoldLevel, Logger: c.Logger,
 		CheckCgroup: c.checkCgroup,
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
@@ -61,7 +62,7 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, members *pe
 	testing.Go(func() {
 		s := members.wait()
 		if member, _ := s.On(machine); len(s.Members) > 0 && (!member.Healthy || member.Learner) {
-			portErr = c.cluster.CheckPorts(ctx, machine)
+			portErr = friend.Of(c.cluster).CheckPorts(ctx, machine)
 		}
 	})
 	r, err := c.report(ctx, machine)
