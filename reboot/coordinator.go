@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -72,12 +73,12 @@ type CoordinatorConfig struct {
 	// Ready returns nil if the machine works after a reboot. It may wait, and Run retries it after an
 	// error. Until then the machine keeps its slot. Default: the machine is always ready.
 	Ready func(context.Context) error
-	// ReadyTimeout is the time for Undrain, Ready and [Semaphore.Verify] after which the machine is
+	// ReadyTimeout is the time for Undrain, Ready and Workload.Verify after which the machine is
 	// unhealthy. Default: 10 minutes.
 	ReadyTimeout time.Duration
 	// ReleaseUnhealthy releases the slot of an unhealthy machine. Default: the machine renews its
-	// slot until it is ready, so that a bad update stops at the first machine. It also calls
-	// [Semaphore.Fail].
+	// slot until it is ready, so that a bad update stops at the first machine. With
+	// SemaphoreConfig.HaltOnFailure it also halts all reboots.
 	ReleaseUnhealthy bool
 
 	// Notify is called with each new Phase, on the goroutine of Run. Default: no calls.
@@ -213,7 +214,9 @@ func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 		if err := c.retry(ctx, "machine is not ready", c.cfg.Ready); err != nil {
 			return err
 		}
-		return c.retry(ctx, "cluster does not work as before", func(ctx context.Context) error { return c.cfg.Semaphore.Verify(ctx, c.cfg.Holder) })
+		return c.retry(ctx, "cluster does not work as before", func(ctx context.Context) error {
+			return friend.Of(c.cfg.Semaphore).Verify(ctx, c.cfg.Holder)
+		})
 	})
 	switch {
 	case ctx.Err() != nil:
@@ -252,7 +255,9 @@ func (c *Coordinator) whileHeld(ctx context.Context) (_ context.Context, stop fu
 // fail reports a failed reboot to the semaphore. It then pauses, because the failed step may run again.
 func (c *Coordinator) fail(ctx context.Context, what string, cause error) error {
 	reason := what + ": " + strings.TrimSuffix(cause.Error(), ": "+context.DeadlineExceeded.Error())
-	err := c.retry(ctx, "failed to halt the reboots", func(ctx context.Context) error { return c.cfg.Semaphore.Fail(ctx, c.cfg.Holder, reason) })
+	err := c.retry(ctx, "failed to halt the reboots", func(ctx context.Context) error {
+		return friend.Of(c.cfg.Semaphore).Fail(ctx, c.cfg.Holder, reason)
+	})
 	return cmp.Or(err, wait.Sleep(ctx, retryInterval))
 }
 
@@ -398,7 +403,7 @@ func (c *Coordinator) admit(ctx context.Context) error {
 	if err := c.checkNeed(ctx); err != nil {
 		return err
 	}
-	return c.cfg.Semaphore.Admit(ctx, c.cfg.Holder)
+	return friend.Of(c.cfg.Semaphore).Admit(ctx, c.cfg.Holder)
 }
 
 func (c *Coordinator) renew(ctx context.Context) error {

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -27,10 +28,10 @@ type SemaphoreConfig struct {
 	// TTL is the time after which the slots that this Semaphore takes expire, unless they are
 	// renewed. It must be longer than a reboot. Default: slots do not expire, as in locksmith.
 	TTL time.Duration
-	// HaltOnFailure makes a failed reboot a [Halt]: a call of Fail, or the expiry of a slot that this
-	// Semaphore has taken. Default: the next machine takes an expired slot.
+	// HaltOnFailure makes a failed reboot a [Halt]: a [Coordinator] finds its machine unhealthy, or a slot that this
+	// Semaphore has taken expires. Default: the next machine takes an expired slot.
 	HaltOnFailure bool
-	// Workload is what Admit and Verify protect. Default: none.
+	// Workload is what a [Coordinator] with this Semaphore protects. Default: none.
 	Workload Workload
 	// Logger receives the reason why LockWait waits. Default: no logging.
 	Logger *slog.Logger
@@ -39,6 +40,7 @@ type SemaphoreConfig struct {
 // Semaphore limits how many machines of one group reboot at the same time. Any number of
 // machines and goroutines can use it concurrently.
 type Semaphore struct {
+	door
 	store kv.Store
 	key   string
 	ttl   time.Duration
@@ -84,6 +86,7 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger, haltOnFailure: cfg.HaltOnFailure, workload: cfg.Workload}
+	s.door = friend.NewDoor(plumbing{s})
 	switch cfg.Group {
 	case "":
 	case ".", "..": // special in a path, and QueryEscape does not change them

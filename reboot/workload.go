@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -24,12 +25,17 @@ type Workload interface {
 	IsHarm(err error) bool
 }
 
+// plumbing has the methods of a Semaphore that only the Coordinator and package fleetlock call.
+type plumbing struct{ *Semaphore }
+
+type door = friend.Door[plumbing]
+
 // Admit returns nil if reboots are not halted, and the Workload can spare holder. Call it before Lock,
 // after Lock, and after the drain. If it fails, release the slot and retry after a random time. Of two
 // machines that take slots at the same time, at least one sees the other in its second call.
 //
 // The first call with a slot stores the baseline for Verify.
-func (s *Semaphore) Admit(ctx context.Context, holder string) error {
+func (s plumbing) Admit(ctx context.Context, holder string) error {
 	if err := s.checkHalt(ctx); err != nil || s.workload == nil {
 		return err
 	}
@@ -63,7 +69,7 @@ func (s *Semaphore) Admit(ctx context.Context, holder string) error {
 
 // Verify waits until all that worked before the reboot of holder works again. Without a slot or a baseline
 // it returns nil. A retry is safe.
-func (s *Semaphore) Verify(ctx context.Context, holder string) error {
+func (s plumbing) Verify(ctx context.Context, holder string) error {
 	if s.workload == nil {
 		return nil
 	}
@@ -81,7 +87,7 @@ func (s *Semaphore) Verify(ctx context.Context, holder string) error {
 
 // Fail reports that the reboot of holder has failed. With SemaphoreConfig.HaltOnFailure it halts all reboots,
 // unless holder has no slot: an operator has then accepted the failure. A retry is safe.
-func (s *Semaphore) Fail(ctx context.Context, holder, reason string) error {
+func (s plumbing) Fail(ctx context.Context, holder, reason string) error {
 	if !s.haltOnFailure {
 		return nil
 	}

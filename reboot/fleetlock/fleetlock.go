@@ -31,6 +31,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -185,7 +186,7 @@ func (s *Server) steadyState(ctx context.Context, c client) *failure {
 	start := time.Now()
 	kind, err := "failed_undrain", s.call(ctx, s.cfg.Undrain, c)
 	if err == nil {
-		kind, err = "failed_health_check", s.call(ctx, c.semaphore.Verify, c)
+		kind, err = "failed_health_check", s.call(ctx, friend.Of(c.semaphore).Verify, c)
 	}
 	if err != nil {
 		if s.isHarm(err) || time.Since(start) >= s.cfg.DrainTimeout {
@@ -204,7 +205,7 @@ func (s *Server) steadyState(ctx context.Context, c client) *failure {
 }
 
 func (c client) admit(ctx context.Context) *failure {
-	switch err := c.semaphore.Admit(ctx, c.ID); {
+	switch err := friend.Of(c.semaphore).Admit(ctx, c.ID); {
 	case errors.Is(err, reboot.ErrHalted):
 		return &failure{http.StatusLocked, "reboots_halted", err.Error()}
 	case err != nil:
@@ -215,7 +216,7 @@ func (c client) admit(ctx context.Context) *failure {
 
 // fail reports a failed reboot to the semaphore, even if the client has disconnected. It returns the cause.
 func (c client) fail(ctx context.Context, what string, cause error) error {
-	return errors.Join(cause, c.semaphore.Fail(context.WithoutCancel(ctx), c.ID, what+": "+cause.Error()))
+	return errors.Join(cause, friend.Of(c.semaphore).Fail(context.WithoutCancel(ctx), c.ID, what+": "+cause.Error()))
 }
 
 func (s *Server) isHarm(err error) bool {

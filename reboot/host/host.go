@@ -56,8 +56,6 @@ type Config struct {
 	// Default: 5 minutes.
 	RetryInterval time.Duration
 
-	// MayReboot runs before and after the drain. An error is a failure of the drain. Default: no check.
-	MayReboot probe.Func
 	// Workload admits the reboot, and must work again before the slot is released. Default: none.
 	Workload reboot.Workload
 	// Drainer moves work to other machines before the reboot. Default: none.
@@ -178,9 +176,6 @@ func (c *Config) setDefaults() (err error) {
 	c.RebootDelay = max(0, cmp.Or(c.RebootDelay, 5*time.Minute))
 	c.RetryInterval = cmp.Or(c.RetryInterval, 5*time.Minute)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.MayReboot == nil {
-		c.MayReboot = probe.All()
-	}
 	if len(c.HealthStates) == 0 {
 		c.HealthStates = []string{"running", "degraded"}
 	}
@@ -223,7 +218,7 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 		Clustered: func(ctx context.Context) bool {
 			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
 		},
-		Drain:        probe.All(c.MayReboot, probe.Command(c.DrainCommand), drain, probe.NoUpgrade(c.Root), c.MayReboot),
+		Drain:        probe.All(probe.Command(c.DrainCommand), drain, probe.NoUpgrade(c.Root)),
 		Undrain:      probe.All(checkNoShutdown, undrain, probe.Command(c.UndrainCommand)),
 		DrainTimeout: c.DrainTimeout, RebootUndrained: c.RebootUndrained,
 		Ready: probe.All(health...), ReadyTimeout: c.HealthTimeout, ReleaseUnhealthy: c.ReleaseUnhealthy,
