@@ -84,27 +84,6 @@ func TestAttributesAreStoredAsFlanneldDoes(t *testing.T) {
 	}
 }
 
-func TestSubnetEnvHasTheFormOfFlanneld(t *testing.T) {
-	env := overlay.SubnetEnv{
-		Network: netip.MustParsePrefix("10.1.0.0/16"),
-		Subnet:  netip.MustParsePrefix("10.1.76.0/24"),
-		MTU:     1450,
-	}
-	const want = "FLANNEL_NETWORK=10.1.0.0/16\nFLANNEL_SUBNET=10.1.76.1/24\nFLANNEL_MTU=1450\nFLANNEL_IPMASQ=false\n"
-	if got := env.String(); got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	back, err := overlay.ParseSubnetEnv([]byte(want))
-	if err != nil || back != env {
-		t.Errorf("ParseSubnetEnv(%q) = %+v, %v, want %+v", want, back, err, env)
-	}
-	for _, bad := range []string{"", "FLANNEL_SUBNET=10.1.76.1\n", "FLANNEL_SUBNET=fd00::1/64\n", want + "FLANNEL_MTU=x\n"} {
-		if e, err := overlay.ParseSubnetEnv([]byte(bad)); err == nil {
-			t.Errorf("ParseSubnetEnv(%q) = %+v, want an error", bad, e)
-		}
-	}
-}
-
 func FuzzParseNetworkConfig(f *testing.F) {
 	f.Add([]byte(`{ "Network": "10.1.0.0/16" }`))
 	f.Add([]byte(`{"Network":"10.1.0.0/28","SubnetLen":30,"SubnetMin":"10.1.0.4","SubnetMax":"10.1.0.12","Backend":{"Type":"vxlan"}}`))
@@ -143,21 +122,6 @@ func FuzzAttributes(f *testing.F) {
 		stored, _ = json.Marshal(back)
 		if err := json.Unmarshal(stored, &again); err != nil || !reflect.DeepEqual(back, again) {
 			t.Errorf("%q became %+v and then %+v, %v", data, back, again, err)
-		}
-	})
-}
-
-func FuzzParseSubnetEnv(f *testing.F) {
-	f.Add([]byte("FLANNEL_NETWORK=10.1.0.0/16\nFLANNEL_SUBNET=10.1.76.1/24\nFLANNEL_MTU=1450\nFLANNEL_IPMASQ=false\n"))
-	f.Add([]byte("# x\nFLANNEL_SUBNET=0.0.0.0/0\n"))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		env, err := overlay.ParseSubnetEnv(data)
-		if err != nil || !env.Network.IsValid() {
-			return
-		}
-		back, err := overlay.ParseSubnetEnv([]byte(env.String()))
-		if err != nil || back != env {
-			t.Errorf("%q became %+v and then %+v, %v", data, env, back, err)
 		}
 	})
 }

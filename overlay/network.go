@@ -9,11 +9,14 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -292,9 +295,9 @@ func (n *Network) previousSubnet() netip.Prefix {
 		if path == "" || errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		var env SubnetEnv
+		var env subnetenv.File
 		if err == nil {
-			env, err = ParseSubnetEnv(data)
+			env, err = subnetenv.Parse(data)
 		}
 		if err == nil {
 			return env.Subnet
@@ -350,8 +353,8 @@ type session struct {
 	syncTimer    *time.Timer // runs refresh
 	syncAt       time.Time   // when syncTimer ends; zero if it is stopped
 	backendError lastError
-	env          SubnetEnv // the last content of the subnet files
-	nearlyFull   bool      // a warning was logged
+	env          subnetenv.File // the last content of the subnet files
+	nearlyFull   bool           // a warning was logged
 }
 
 // join acquires a lease.
@@ -568,7 +571,7 @@ func (s *session) sync(ctx context.Context) error {
 
 // writeFiles writes the subnet files if their content has changed.
 func (s *session) writeFiles(mtu int) error {
-	env := SubnetEnv{Network: s.network.Network, Subnet: s.lease.Subnet, MTU: mtu, IPMasq: s.cfg.IPMasq}
+	env := subnetenv.File{Network: s.network.Network, Subnet: s.lease.Subnet, MTU: mtu, IPMasq: s.cfg.IPMasq}
 	if subnets := s.network.SubnetsOf(s.lease); len(subnets) > 1 {
 		env.IPv6Network, env.IPv6Subnet = s.network.IPv6Network, subnets[1]
 	}
@@ -741,4 +744,9 @@ func (s *session) scheduleRenewal(ttl time.Duration) {
 	if !s.lease.Reservation() {
 		s.renewTimer.Reset(max(ttl-s.cfg.RenewMargin, 0))
 	}
+}
+
+// writeFile replaces a file atomically. It creates missing directories.
+func writeFile(path, text string) error {
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Temp: "." + filepath.Base(path)})
 }

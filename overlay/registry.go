@@ -185,25 +185,6 @@ func Release(ctx context.Context, store kv.Store, l Lease) error {
 	return nil
 }
 
-// Names yields the names of the networks in a directory of the store, and yields them again after
-// each change, until ctx ends. The network "blue" has the config <prefix>/blue/config. After an
-// error Names retries.
-func Names(ctx context.Context, store kv.Store, prefix string) iter.Seq2[[]string, error] {
-	return func(yield func([]string, error) bool) {
-		for dir, err := range kv.Follow(ctx, store, cmp.Or(prefix, DefaultPrefix)) {
-			var names []string
-			for _, network := range dir.Nodes {
-				if slices.ContainsFunc(network.Nodes, func(n kv.Node) bool { return kv.Base(n.Key) == "config" }) {
-					names = append(names, kv.Base(network.Key))
-				}
-			}
-			if !yield(names, err) {
-				return
-			}
-		}
-	}
-}
-
 // Reserve gives a subnet to the host with the given public IP for ever. If the host has a lease of
 // the subnet, it keeps it. If another host has the subnet, Reserve fails with ErrSubnetTaken. A host
 // takes a new reservation when it starts.

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"log/slog"
 	"net/http"
 	"net/netip"
@@ -133,7 +134,7 @@ func (d *Daemon) followNetworks(ctx context.Context, tasks *errgroup.Group) {
 	}
 	d.monitor.notify("READY=1") // there may be no network to wait for
 	joined := map[string]membership{}
-	for names, err := range overlay.Names(ctx, d.cfg.Store, d.cfg.Prefix) {
+	for names, err := range networkNames(ctx, d.cfg.Store, d.cfg.Prefix) {
 		if err != nil {
 			d.cfg.Logger.Warn("failed to list the networks, retrying", "err", err)
 			continue
@@ -237,4 +238,23 @@ func (d *Daemon) filesOf(name string) networkFiles {
 		files.subnet = filepath.Join(d.cfg.SubnetDir, name+".env")
 	}
 	return files
+}
+
+// networkNames yields the names of the networks in a directory of the store, and yields them again after
+// each change, until ctx ends. The network "blue" has the config <prefix>/blue/config. After an
+// error it retries.
+func networkNames(ctx context.Context, store kv.Store, prefix string) iter.Seq2[[]string, error] {
+	return func(yield func([]string, error) bool) {
+		for dir, err := range kv.Follow(ctx, store, cmp.Or(prefix, overlay.DefaultPrefix)) {
+			var names []string
+			for _, network := range dir.Nodes {
+				if slices.ContainsFunc(network.Nodes, func(n kv.Node) bool { return kv.Base(n.Key) == "config" }) {
+					names = append(names, kv.Base(network.Key))
+				}
+			}
+			if !yield(names, err) {
+				return
+			}
+		}
+	}
 }

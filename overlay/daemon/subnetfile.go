@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/overlay"
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/overlay/dataplane"
 )
 
@@ -34,12 +34,12 @@ func Cleanup(subnetFile, subnetDir string) error {
 	return err
 }
 
-func readSubnetFile(path string) (overlay.SubnetEnv, error) {
+func readSubnetFile(path string) (subnetenv.File, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return overlay.SubnetEnv{}, err
+		return subnetenv.File{}, err
 	}
-	env, err := overlay.ParseSubnetEnv(text)
+	env, err := subnetenv.Parse(text)
 	if err != nil {
 		return env, fmt.Errorf("%s: %w", path, err)
 	}

@@ -14,9 +14,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
-	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/dns"
@@ -83,7 +83,7 @@ func (n *Node) keepSubnet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	env, err := overlay.ParseSubnetEnv(text)
+	env, err := subnetenv.Parse(text)
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/overlay"
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/schedule/node/internal/admission"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -59,12 +59,12 @@ func overlaySubnet() (netip.Prefix, error) {
 	return env.Subnet.Masked(), err
 }
 
-func readSubnetFile() (overlay.SubnetEnv, error) {
+func readSubnetFile() (subnetenv.File, error) {
 	text, err := os.ReadFile(subnetFile)
 	if err != nil {
-		return overlay.SubnetEnv{}, fmt.Errorf("this machine has no subnet of the overlay network yet: %w", err)
+		return subnetenv.File{}, fmt.Errorf("this machine has no subnet of the overlay network yet: %w", err)
 	}
-	return overlay.ParseSubnetEnv(text)
+	return subnetenv.Parse(text)
 }
 
 // forwardPrivatePorts keeps the private addresses of the containers in the kernel.

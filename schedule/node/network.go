@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
@@ -150,7 +151,7 @@ func (n *Node) addFacts(facts map[string]string) map[string]string {
 	facts[label.ServicesFact] = "yes"
 	subnets, _ := floating.Subnets()
 	text, _ := os.ReadFile(subnetFile)
-	env, _ := overlay.ParseSubnetEnv(text)
+	env, _ := subnetenv.Parse(text)
 	addrs, _ := net.InterfaceAddrs()
 	var links []string
 	for _, a := range addrs {

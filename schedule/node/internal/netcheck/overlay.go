@@ -11,6 +11,7 @@ import (
 	"os"
 	"reflect"
 
+	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 )
@@ -74,7 +75,7 @@ func findOverlap(network netip.Prefix, routes []Route) (worst overlap, found boo
 func hostRoutes() ([]Route, error) {
 	all, err := Routes()
 	text, _ := os.ReadFile(SubnetFile) // most hosts have none
-	env, _ := overlay.ParseSubnetEnv(text)
+	env, _ := subnetenv.Parse(text)
 	var routes []Route
 	for _, r := range all {
 		if !env.Subnet.Contains(r.To.Addr()) || r.To.Bits() < env.Subnet.Bits() {

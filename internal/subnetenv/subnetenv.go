@@ -1,20 +1,18 @@
-package overlay
+// Package subnetenv formats and parses the subnet file of the overlay network.
+package subnetenv
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"strconv"
 	"strings"
-
-	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
-// SubnetEnv is the file that tells the container runtime its subnet. It has the format
+// File is the file that tells the container runtime its subnet. It has the format
 // of flanneld's subnet.env: one shell assignment per line.
-type SubnetEnv struct {
+type File struct {
 	Network     netip.Prefix // FLANNEL_NETWORK
 	Subnet      netip.Prefix // FLANNEL_SUBNET; the file contains the first host address, 10.1.76.1/24, for the bridge
 	IPv6Network netip.Prefix // FLANNEL_IPV6_NETWORK; zero without IPv6
@@ -24,7 +22,7 @@ type SubnetEnv struct {
 }
 
 // String returns the content of the file.
-func (e SubnetEnv) String() string {
+func (e File) String() string {
 	text := fmt.Sprintf("FLANNEL_NETWORK=%s\nFLANNEL_SUBNET=%s\n", e.Network, bridgeAddr(e.Subnet))
 	if e.IPv6Network.IsValid() {
 		text += fmt.Sprintf("FLANNEL_IPV6_NETWORK=%s\n", e.IPv6Network)
@@ -36,7 +34,7 @@ func (e SubnetEnv) String() string {
 }
 
 // Bridge returns the IPv4 address for the bridge of the containers, such as 10.1.76.1/24.
-func (e SubnetEnv) Bridge() netip.Prefix { return bridgeAddr(e.Subnet) }
+func (e File) Bridge() netip.Prefix { return bridgeAddr(e.Subnet) }
 
 func bridgeAddr(subnet netip.Prefix) netip.Prefix {
 	if subnet.IsSingleIP() {
@@ -45,10 +43,10 @@ func bridgeAddr(subnet netip.Prefix) netip.Prefix {
 	return netip.PrefixFrom(subnet.Masked().Addr().Next(), subnet.Bits())
 }
 
-// ParseSubnetEnv parses the content of the file. It ignores unknown assignments, blank
+// Parse parses the content of the file. It ignores unknown assignments, blank
 // lines and comments.
-func ParseSubnetEnv(data []byte) (SubnetEnv, error) {
-	var e SubnetEnv
+func Parse(data []byte) (File, error) {
+	var e File
 	n := 0
 	for line := range bytes.Lines(data) {
 		n++
@@ -71,16 +69,11 @@ func ParseSubnetEnv(data []byte) (SubnetEnv, error) {
 			e.IPMasq, err = strconv.ParseBool(value)
 		}
 		if err != nil {
-			return SubnetEnv{}, fmt.Errorf("line %d: %s: %w", n, name, err)
+			return File{}, fmt.Errorf("line %d: %s: %w", n, name, err)
 		}
 	}
 	if !e.Subnet.IsValid() || !e.Subnet.Addr().Is4() {
-		return SubnetEnv{}, errors.New("no IPv4 FLANNEL_SUBNET")
+		return File{}, errors.New("no IPv4 FLANNEL_SUBNET")
 	}
 	return e, nil
-}
-
-// writeFile replaces a file atomically. It creates missing directories.
-func writeFile(path, text string) error {
-	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Temp: "." + filepath.Base(path)})
 }
