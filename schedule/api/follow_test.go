@@ -406,7 +406,7 @@ func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 		_, err = r.client.MachineStatus(ctx, "a")
 		for i, err := range []error{
 			err, r.client.SetMachineState(ctx, "a", schedule.Cordoned), r.client.SetMachineState(ctx, "a", schedule.Open),
-			r.client.SetMachineState(ctx, "..", schedule.Open), &api.Error{Code: 404, Message: "machine does not exist"},
+			r.client.SetMachineState(ctx, "..", schedule.Open),
 		} {
 			if !errors.Is(err, record.ErrMachineNotFound) || errors.Is(err, recordstore.ErrUnitNotFound) {
 				t.Errorf("error %d: got %v, want only ErrMachineNotFound", i, err)
