@@ -87,7 +87,7 @@ func TestAMachineThatKeepsGettingLostGetsNoUnitsForAWhile(t *testing.T) {
 				}
 				time.Sleep(2 * ttl)
 			}
-			w.want(fmt.Sprintf("%+v", warnings()), `\[{Text:m1 keeps getting lost: .* Problem:false Code:machine-unsteady Subject:m1 Machine:m1}\]`)
+			w.want(fmt.Sprintf("%+v", warnings()), `\[{Code:machine-unsteady Subject:m1 Machine:m1 Unit: Text:m1 keeps getting lost: [^{]* Problem:false [^{]*}\]`)
 			w.deploy(webOnM1)
 			w.want(w.where(web), "m[23]")
 			time.Sleep(30 * time.Minute)

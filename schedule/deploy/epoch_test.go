@@ -148,8 +148,8 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 			harm()
 			w.bootAlone("m1")
 			w.want(w.activeOn("m1"), `\[\]`)
-			w.want(friend.Of(w.machines["m1"].agent).WaitingAlone(), `\[{db.container waits for its data: volume rows is .*`)
 			notice := friend.Of(w.machines["m1"].agent).WaitingAlone()[0]
+			w.want(notice.Text, `db.container waits for its data: volume rows is .*`)
 			w.want(string(notice.Code)+" "+notice.Subject, "data-(missing|replaced) db.container")
 			w.setCut("m1", false)
 		},
