@@ -2,6 +2,7 @@ package recordstore
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/strakeproject/strake/internal/composefile"
@@ -14,6 +15,9 @@ func (r *Registry) isRun(ctx context.Context, name string) (bool, error) {
 		return false, nil
 	}
 	u, err := r.Unit(ctx, name)
+	if errors.Is(err, errCorrupt) {
+		return false, nil
+	}
 	return u.Profile.Compose.OneOff, err
 }
 
