@@ -84,7 +84,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 
 // sharesFrontend reports whether two units want the same Host= or Expose=, and are no instances of one template.
 func sharesFrontend(a, b record.Unit) bool {
-	if unit.Name(a.Name).Prefix() == unit.Name(b.Name).Prefix() {
+	if record.SiteOwner(a.Name) == record.SiteOwner(b.Name) {
 		return false
 	}
 	return slices.ContainsFunc(a.Options.Routes, func(r unit.Route) bool {
