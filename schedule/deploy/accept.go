@@ -9,7 +9,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -20,12 +19,20 @@ type AcceptOptions struct {
 	StartEmpty bool
 }
 
+// OtherData is a volume whose accepted files are other data than its record had, such as an old copy.
+type OtherData struct {
+	Volume string
+	// Reason completes a sentence about the volume: "is an old copy".
+	Reason string
+}
+
+// String returns that sentence.
+func (d OtherData) String() string { return "volume " + d.Volume + " " + d.Reason }
+
 // AcceptVolume declares the files on the machine with the ID to to be the data of a record, see
 // [api.Client.AcceptVolume]. It fails with [ErrEmptyStart] if the units would then start on an empty volume, as
 // when its disk is not mounted. On another machine, they wait for a volume that is missing, so an import can follow.
-//
-// The result names each volume whose accepted files are other data than the record had, such as an old copy.
-func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string, o AcceptOptions) ([]stored.DataFault, error) {
+func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string, o AcceptOptions) ([]OtherData, error) {
 	if !o.StartEmpty {
 		if err := checkHasFiles(ctx, c, v, to); err != nil {
 			return nil, err
@@ -45,14 +52,14 @@ func AcceptVolume(ctx context.Context, c *api.Client, v record.Volume, to string
 	if err != nil {
 		return others, fmt.Errorf("the volume is accepted, but the list of volumes fails: %w", err)
 	}
-	return slices.DeleteFunc(others, func(f stored.DataFault) bool {
+	return slices.DeleteFunc(others, func(f OtherData) bool {
 		hasStayed := func(r record.Volume) bool { return r.Name == f.Volume && r.Machine == v.Machine && !r.Forgotten }
 		return slices.ContainsFunc(records, hasStayed)
 	}), nil
 }
 
 // findOtherData compares the files on a machine with the records that an accept may give to it.
-func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine string) (others []stored.DataFault, _ error) {
+func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine string) (others []OtherData, _ error) {
 	records := []record.Volume{v}
 	if machine != v.Machine {
 		all, err := c.Volumes(ctx)
@@ -72,13 +79,13 @@ func findOtherData(ctx context.Context, c *api.Client, v record.Volume, machine 
 			return nil, nil
 		}
 		if err != nil {
-			unknown := stored.DataFault{Volume: v.Name, Code: code.DataUnreadable, Unreadable: true}
+			unknown := OtherData{Volume: v.Name}
 			unknown.Reason = "may be an old copy: the machine does not tell (" + reasonOf(err) + ")"
 			return append(others, unknown), nil
 		}
 		difference := epoch.Compare(r.Epoch, answers[placeOf(files)].Mark, true)
 		if difference.Code == code.DataMoved || difference.Code == code.DataReplaced {
-			others = append(others, stored.DataFault{Volume: r.Name, Code: difference.Code, Reason: difference.Reason})
+			others = append(others, OtherData{Volume: r.Name, Reason: difference.Reason})
 		}
 	}
 	return others, nil
