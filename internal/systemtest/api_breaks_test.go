@@ -5,7 +5,6 @@ package systemtest
 import (
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -23,57 +22,64 @@ func TestAPIUpdateAcceptsNoBreak(t *testing.T) {
 	after := exampleAPI(t, change.ReplaceAllString(text, "$2"))
 	_, files, _ := strings.Cut(text, "\n\n")
 
-	for file, releases := range map[string]map[string]string{"1.txt": {"1.txt": checksum(record)}, nextRecord: nil} {
-		dir := t.TempDir()
-		write(t, filepath.Join(dir, nextRecord), "")
-		write(t, filepath.Join(dir, file), record)
-		for _, update := range []bool{true, false} {
-			problems := after.check(t, dir, releases, update)
-			for _, m := range regexp.MustCompile(`// (.*)`).FindAllStringSubmatch(files, -1) {
-				if want := file + ": removed or changed: " + m[1]; !slices.Contains(problems, want) {
-					t.Errorf("update=%v: got no problem %q", update, want)
-				}
+	dir := t.TempDir()
+	write(t, filepath.Join(dir, promisedRecord), record)
+	for _, update := range []bool{true, false} {
+		problems := after.check(t, dir, promise{checksum: checksum(record)}, update)
+		for _, m := range regexp.MustCompile(`// (.*)`).FindAllStringSubmatch(files, -1) {
+			if want := "promised, and removed or changed: " + m[1]; !slices.Contains(problems, want) {
+				t.Errorf("update=%v: got no problem %q", update, want)
 			}
-			for _, p := range problems {
-				if strings.Contains(strings.ToLower(p), "kept") && !strings.Contains(p, "command tool") {
-					t.Errorf("update=%v: got %q for a compatible change", update, p)
-				}
+		}
+		for _, p := range problems {
+			if strings.Contains(strings.ToLower(p), "kept") && !strings.Contains(p, "command tool") {
+				t.Errorf("update=%v: got %q for a compatible change", update, p)
 			}
 		}
 	}
 }
 
-func TestAPIUpdateOnlyAddsAndNoticesEditedRecords(t *testing.T) {
-	dir, releases := t.TempDir(), map[string]string{"1.txt": checksum("go a\ngo b\n")}
-	a := &api{features: map[string]bool{"go a": true, "go b": true, "go c": true, "go d": true}}
-	expect := func(update bool, problem, next string) {
+func TestAPIFlagsEachChangeAndUpdatesNoPromise(t *testing.T) {
+	const record = "go p.A: func() (p.Old)\ngo p.B\ngo p.Old.M\n"
+	dir := t.TempDir()
+	p := promise{checksum: checksum(record), moved: map[string]string{"p.Old": "q.New"}}
+	a := &api{features: map[string]bool{"go p.A: func() (q.New)": true, "go p.B": true, "go q.New.M": true, "go p.C": true}}
+	expect := func(update bool, problem, other string) {
 		t.Helper()
-		if got := strings.Join(a.check(t, dir, releases, update), "\n"); !strings.HasPrefix(got, problem) || problem == "" && got != "" {
+		if got := strings.Join(a.check(t, dir, p, update), "\n"); !strings.HasPrefix(got, problem) || problem == "" && got != "" {
 			t.Errorf("got the problems %q, want %q", got, problem)
 		}
-		if got := read(t, filepath.Join(dir, nextRecord)); got != next {
-			t.Errorf("got %q in %s, want %q", got, nextRecord, next)
+		if got := read(t, filepath.Join(dir, otherRecord)); got != other {
+			t.Errorf("got %q in %s, want %q", got, otherRecord, other)
 		}
 	}
-	write(t, dir+"/1.txt", "go a\ngo b\n")
-	write(t, filepath.Join(dir, nextRecord), "go d\n")
-	expect(false, "new features:\ngo c\n", "go d\n")
-	expect(true, "", "go c\ngo d\n")
-	expect(false, "", "go c\ngo d\n")
+	write(t, filepath.Join(dir, promisedRecord), record)
+	write(t, filepath.Join(dir, otherRecord), "go p.D\n")
+	expect(false, "new: go p.C\ngone: go p.D\n", "go p.D\n")
+	expect(true, "", "go p.C\n")
+	expect(false, "", "go p.C\n")
 
-	delete(a.features, "go b")
-	write(t, dir+"/1.txt", "go a\n")
-	expect(true, "wrong checksum", "go c\ngo d\n")
-	must(t, os.Remove(dir+"/1.txt"))
-	expect(true, "missing record", "go c\ngo d\n")
+	delete(a.features, "go p.B")
+	expect(true, "promised, and removed or changed: go p.B", "go p.C\n")
+	p.dropped = []string{"go p.B"}
+	expect(false, "", "go p.C\n")
+	write(t, filepath.Join(dir, promisedRecord), "go p.Old.M\n")
+	expect(true, "wrong checksum", "go p.C\n")
 }
 
-func TestAPITableMustNameEachBreak(t *testing.T) {
-	const page = "| `gone` | the package | none |\n| `p` | `Removed` | `New` |\n| | `Changed` | other |\n"
-	listed := []string{"go gone", "go gone.A", "go p.Removed", "go p.Removed.A: field int", "go p.Changed: comparable"}
-	for _, line := range []string{"go p.New", "go p.Changed.A: field int", "go q.Removed", "go p"} {
-		if got, want := checkTable(page, append(listed, line)), []string{"no row for " + line}; !slices.Equal(got, want) {
-			t.Errorf("got %q, want %q", got, want)
+func TestAPIPromisesOnlyTheNamesThatUsersAreShown(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	must(t, txtar.Write(txtar.Parse([]byte(read(t, recordDir+"/shown.txtar"))), root))
+	write(t, root+"/go.mod", "module "+strings.TrimSuffix(module, "/")+"\n")
+	a := loadModule(t, root)
+	a.addGo(t)
+	promised := a.promised(t)
+	for _, feature := range a.except(nil) {
+		name, _ := goName(feature)
+		want := !strings.Contains(name, "Hidden") && !strings.HasSuffix(name, "Unnamed")
+		if got := slices.Contains(promised, feature); got != want {
+			t.Errorf("%s: got promised=%v, want %v", feature, got, want)
 		}
 	}
 }

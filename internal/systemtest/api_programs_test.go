@@ -64,7 +64,7 @@ func (a *api) addSettings(t *testing.T, bin string) {
 	// lines starts a daemon.
 	try := func(kind string, names []string, run func(name string) string) {
 		silent := run(names[0])
-		if run("REBOOT_UNKNOWN") == silent && *checkout == "" { // 0.1.0 does not warn about update.conf
+		if run("REBOOT_UNKNOWN") == silent {
 			t.Fatalf("%s: got the same output for %s and an unknown name:\n%s", kind, names[0], silent)
 		}
 		for _, name := range names {

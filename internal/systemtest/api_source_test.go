@@ -4,6 +4,7 @@ package systemtest
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"go/ast"
@@ -77,17 +78,19 @@ func (a *api) add(format string, args ...any) { a.features[fmt.Sprintf(format, a
 
 var qualifiedName = regexp.MustCompile(`[\w./-]+\.\w+`)
 
-// resolve replaces the types in a recorded line that have become aliases, so that a type can move.
-func (a *api) resolve(line string) string {
-	name, property, ok := strings.Cut(line, ": ")
-	if !ok {
-		return line
-	}
-	return name + ": " + qualifiedName.ReplaceAllStringFunc(property, func(typ string) string {
-		if target, ok := a.aliases[typ]; ok {
-			return target
+// resolve gives a recorded line the present names of the types that have moved, with or without an alias.
+func (a *api) resolve(line string, moved map[string]string) string {
+	subject, property, hasProperty := strings.Cut(line, ": ")
+	for old, present := range moved {
+		if member, ok := strings.CutPrefix(subject, "go "+old+"."); ok {
+			subject = "go " + present + "." + member
 		}
-		return typ
+	}
+	if !hasProperty {
+		return subject
+	}
+	return subject + ": " + qualifiedName.ReplaceAllStringFunc(property, func(typ string) string {
+		return cmp.Or(moved[typ], a.aliases[typ], typ)
 	})
 }
 
@@ -186,6 +189,10 @@ func (a *api) addFields(name string, outer types.Type, chain []*types.Struct) {
 	}
 	for i := range s.NumFields() {
 		f := s.Field(i)
+		if f.Exported() && !f.Embedded() && isOpaque(f.Type()) {
+			a.add("go %s.%s: opaque", name, f.Name())
+			continue
+		}
 		if visible, _, _ := types.LookupFieldOrMethod(outer, true, nil, f.Name()); f.Exported() && visible == f {
 			a.add("go %s.%s: %s %s", name, f.Name(), kind, a.typeString(f.Type()))
 			for _, format := range []string{"json", "yaml"} {
@@ -202,6 +209,15 @@ func (a *api) addFields(name string, outer types.Type, chain []*types.Struct) {
 			a.addFields(name, outer, append(chain, inner))
 		}
 	}
+}
+
+// isOpaque reports whether a field has an internal type, and no public alias of it.
+func isOpaque(typ types.Type) bool {
+	if p, ok := typ.(*types.Pointer); ok {
+		typ = p.Elem()
+	}
+	n, ok := typ.(*types.Named)
+	return ok && n.Obj().Pkg() != nil && isInternal(n.Obj().Pkg().Path())
 }
 
 // typeString is types.TypeString without the parts that may change: aliases and parameter names.
