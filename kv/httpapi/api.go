@@ -28,22 +28,23 @@ import (
 
 // Config configures an API. Store is required.
 type Config struct {
-	// Store has the keys. If it is a *member.Member, clients can also list, add, update and remove the members of
-	// its cluster. Any other store has no members, and is always healthy.
 	Store kv.Store
+	// Cluster describes the members of the cluster. If it is also a Changer, clients can
+	// add, update and remove members. Default: Store if it implements Cluster, otherwise a
+	// cluster without members.
+	Cluster Cluster
 	// Auth checks the users and roles of all requests. Default: no access control, and no
 	// /v2/auth.
 	Auth *auth.Authority
 	// ClientCertAuth uses the common name of a verified client certificate as the user of
 	// requests without credentials.
 	ClientCertAuth bool
-	// V3 is a *rpc.Server, which serves the etcd v3 API. The type of the field is opaque. Default: clients of that
-	// API get an error.
-	V3 v3Server
+	// V3 serves the etcd v3 API. Default: clients of that API get an error.
+	V3 V3
 	// NoV2 answers all paths below /v2 with status 404. Default: they are served.
 	NoV2 bool
 	// OpenV2 admits each client to the v2 keys, leases and statistics while only V3 has authentication.
-	// Default: the client needs a user of v3 with the role root.
+	// Default: the client must pass V3.CheckAdmin.
 	OpenV2 bool
 	// Version is the server version in /version, unless V3 has one. Default "3.4.0".
 	Version string
@@ -96,15 +97,13 @@ type Config struct {
 	// Grace is how long running requests may continue after the context of Serve has ended.
 	// Default 5 s.
 	Grace time.Duration
-
-	cluster cluster // default: Store, or else noCluster
 }
 
 func (c Config) withDefaults() Config {
-	if c.cluster == nil {
-		c.cluster = noCluster{}
-		if cl, ok := c.Store.(cluster); ok {
-			c.cluster = cl
+	if c.Cluster == nil {
+		c.Cluster = noCluster{}
+		if cl, ok := c.Store.(Cluster); ok {
+			c.Cluster = cl
 		}
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
@@ -129,8 +128,8 @@ func (c Config) withDefaults() Config {
 type API struct {
 	door
 	cfg       Config
-	changer   changer      // cfg.cluster, if clients can change the members; else nil
-	activity  stats.Source // cfg.cluster, if it has statistics; else nil
+	changer   Changer      // cfg.Cluster, if clients can change the members; else nil
+	activity  stats.Source // cfg.Cluster, if it has statistics; else nil
 	leaser    kv.Leaser    // cfg.Store, if it has leases; else nil
 	clusterID []string     // value of the header X-Etcd-Cluster-Id; must not be modified
 	counts    counts
@@ -147,15 +146,15 @@ type door = friend.Door[plumbing]
 // New returns an API.
 func New(cfg Config) *API {
 	cfg = cfg.withDefaults()
-	changer, _ := cfg.cluster.(changer)
-	activity, _ := friend.Find[stats.Source](cfg.cluster)
+	changer, _ := cfg.Cluster.(Changer)
+	activity, _ := friend.Find[stats.Source](cfg.Cluster)
 	leaser, _ := cfg.Store.(kv.Leaser)
 	a := &API{
 		leaser:    leaser,
 		cfg:       cfg,
 		changer:   changer,
 		activity:  activity,
-		clusterID: []string{strconv.FormatUint(cfg.cluster.ClusterID(), 16)},
+		clusterID: []string{strconv.FormatUint(cfg.Cluster.ClusterID(), 16)},
 		buffers:   sync.Pool{New: func() any { return new([]byte) }},
 	}
 	a.door = friend.NewDoor(plumbing{a})

@@ -172,7 +172,7 @@ func post(t *testing.T, l *pipeListener, http2 bool, path, contentType string) (
 }
 
 func TestVarsShowTheProcess(t *testing.T) {
-	w := ask(httpapi.New(httpapi.Config{Store: &echo{}}.WithCluster(newTrio(false))), "GET", "/debug/vars")
+	w := ask(httpapi.New(httpapi.Config{Store: &echo{}, Cluster: newTrio(false)}), "GET", "/debug/vars")
 	if got := w.Header().Get("Content-Type"); w.Code != 200 || got != "application/json; charset=utf-8" {
 		t.Fatalf("got %d, type %q", w.Code, got)
 	}

@@ -279,7 +279,7 @@ func FuzzMembers(f *testing.F) {
 	f.Add("PUT", "/", "", `{"peerURLs":["http://h:1/"]}`)
 	f.Fuzz(func(t *testing.T, method, path, contentType, body string) {
 		c := newTrio(false)
-		api := httpapi.New(httpapi.Config{Store: &echo{}}.WithCluster(c))
+		api := httpapi.New(httpapi.Config{Store: &echo{}, Cluster: c})
 		r := httptest.NewRequest("GET", "/", strings.NewReader(body))
 		r.Method, r.URL = method, &url.URL{Path: "/v2/members" + path}
 		r.Header.Set("Content-Type", contentType)

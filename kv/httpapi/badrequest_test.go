@@ -46,9 +46,9 @@ func sendBadRequests(t *testing.T, f serverKind, guarded bool, n int) {
 	}
 	c := newTrio(false)
 	api := f.api(httpapi.Config{
-		Store: store, Auth: authority,
+		Store: store, Cluster: c, Auth: authority,
 		MaxHeaderBytes: 4096, MaxBodyBytes: 1000,
-	}.WithCluster(c))
+	})
 	l := newPipeListener()
 	ctx, stop := context.WithCancel(t.Context())
 	var served sync.WaitGroup

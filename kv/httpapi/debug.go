@@ -35,8 +35,8 @@ func (a *API) serveVars(w http.ResponseWriter, r *http.Request) {
 		RaftStatus      raftStatus       `json:"raft.status"`
 	}{Cmdline: os.Args, DescriptorLimit: descriptorLimit()}
 	runtime.ReadMemStats(&vars.MemStats)
-	vars.RaftStatus.Commit, vars.RaftStatus.Term = a.cfg.cluster.Raft()
-	vars.RaftStatus.Lead = formatID(a.cfg.cluster.Leader())
+	vars.RaftStatus.Commit, vars.RaftStatus.Term = a.cfg.Cluster.Raft()
+	vars.RaftStatus.Lead = formatID(a.cfg.Cluster.Leader())
 	b, err := json.Marshal(vars)
 	if err != nil {
 		a.writeFailure(w, r, err)

@@ -203,7 +203,7 @@ func (a *API) writeEvent(w fastpath.ResponseWriter, ev *kv.Event, actionOnly boo
 // success returns the header of a successful response.
 func (a *API) success(index uint64) fastpath.Header {
 	h := fastpath.Header{Status: http.StatusOK, Index: index, HasRaft: true}
-	h.RaftIndex, h.RaftTerm = a.cfg.cluster.Raft()
+	h.RaftIndex, h.RaftTerm = a.cfg.Cluster.Raft()
 	return h
 }
 

@@ -17,9 +17,9 @@ import (
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 )
 
-// cluster describes the cluster that replicates a Store. *member.Member implements it. Its
+// Cluster describes the cluster that replicates a Store. *member.Member implements it. Its
 // methods must be safe for concurrent use. Only CheckHealth may block.
-type cluster interface {
+type Cluster interface {
 	// ClusterID returns the ID of the cluster, which never changes.
 	ClusterID() uint64
 	// Members returns the members in any order.
@@ -33,11 +33,11 @@ type cluster interface {
 	CheckHealth(ctx context.Context) error
 }
 
-// changer is a cluster whose members clients can change. Each method returns when the
+// Changer is a Cluster whose members clients can change. Each method returns when the
 // change is done. It returns kv.ErrMemberExists, kv.ErrMemberNotFound or
 // kv.ErrMemberRemoved if the request is wrong, and another error if the change failed.
-type changer interface {
-	cluster
+type Changer interface {
+	Cluster
 	// AddMember adds a member that is not started yet.
 	AddMember(ctx context.Context, peerURLs []string) (kv.Member, error)
 	// UpdateMember changes the peer URLs of a member.
@@ -49,7 +49,7 @@ type changer interface {
 // healthTimeout is the timeout of a health check.
 const healthTimeout = time.Second
 
-// noCluster is the cluster of a store without members. It is always healthy.
+// noCluster is the Cluster of a store without members. It is always healthy.
 type noCluster struct{}
 
 func (noCluster) ClusterID() uint64                 { return 0 }
@@ -110,7 +110,7 @@ func (a *API) serveMembers(w http.ResponseWriter, r *http.Request) {
 }
 
 // changeOf returns the handler that adds (POST), updates (PUT) or removes (DELETE) a member.
-// It returns nil for other methods, or if the cluster is not a changer.
+// It returns nil for other methods, or if the cluster is not a Changer.
 func (a *API) changeOf(method string) func(w http.ResponseWriter, r *http.Request, id string) {
 	if a.changer == nil {
 		return nil
@@ -127,7 +127,7 @@ func (a *API) changeOf(method string) func(w http.ResponseWriter, r *http.Reques
 }
 
 func (a *API) listMembers(w http.ResponseWriter, below string) {
-	members := slices.SortedFunc(slices.Values(a.cfg.cluster.Members()),
+	members := slices.SortedFunc(slices.Values(a.cfg.Cluster.Members()),
 		func(x, y kv.Member) int { return cmp.Compare(x.ID, y.ID) })
 	switch below {
 	case "", "/":
@@ -138,7 +138,7 @@ func (a *API) listMembers(w http.ResponseWriter, below string) {
 		b, err := json.Marshal(map[string][]memberJSON{"members": list})
 		writeMarshalled(w, http.StatusOK, b, err)
 	case "/leader":
-		id := a.cfg.cluster.Leader()
+		id := a.cfg.Cluster.Leader()
 		i := slices.IndexFunc(members, func(m kv.Member) bool { return m.ID == id })
 		if id == 0 || i < 0 {
 			writeMessage(w, http.StatusServiceUnavailable, "During election")
@@ -286,7 +286,7 @@ func (a *API) serveMachines(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	var urls []string
-	for _, m := range a.cfg.cluster.Members() {
+	for _, m := range a.cfg.Cluster.Members() {
 		urls = append(urls, m.ClientURLs...)
 	}
 	slices.Sort(urls)
@@ -327,7 +327,7 @@ func (a *API) serveHealth(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
 	defer cancel()
-	if err := a.cfg.cluster.CheckHealth(ctx); err != nil {
+	if err := a.cfg.Cluster.CheckHealth(ctx); err != nil {
 		a.cfg.Logger.Warn("health check failed", "err", err)
 		http.Error(w, `{"health":"false"}`, http.StatusServiceUnavailable)
 		return

@@ -60,7 +60,7 @@ func (a *API) streamPeriod(w fastpath.ResponseWriter, watch *kv.Watch, from uint
 	if h := a.success(watch.Index); first {
 		err = send(func() error { return w.Begin(&h) })
 	}
-	if err == nil && (first || a.cfg.cluster.Leader() != 0 || a.cfg.cluster == cluster(noCluster{})) {
+	if err == nil && (first || a.cfg.Cluster.Leader() != 0 || a.cfg.Cluster == Cluster(noCluster{})) {
 		err = send(func() error {
 			return w.Write(fmt.Appendf(nil, "{\"action\":\"progress\",\"node\":{\"modifiedIndex\":%d}}\n", from-1))
 		})

@@ -310,9 +310,9 @@ func newPair(t *testing.T) *pair {
 		l := newPipeListener()
 		p.listeners[i] = l
 		api := f.api(httpapi.Config{
-			Store: store, MaxHeaderBytes: 8 << 10, MaxBodyBytes: 20_000,
+			Store: store, Cluster: newTrio(false), MaxHeaderBytes: 8 << 10, MaxBodyBytes: 20_000,
 			ReadTimeout: time.Minute, // less than WriteTimeout, so that always the same timeout expires first
-		}.WithCluster(newTrio(false)))
+		})
 		served.Go(func() { _ = api.Serve(ctx, l) })
 	}
 	p.close = func() {

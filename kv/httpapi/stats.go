@@ -112,12 +112,12 @@ func (a *API) selfStats(now time.Time) selfStats {
 		ReceivedAppends: m.Received.Messages, ReceivedRate: m.Received.PerSecond, ReceivedBandwidth: m.Received.BytesPerSecond,
 		SentAppends: m.Sent.Messages, SentRate: m.Sent.PerSecond, SentBandwidth: m.Sent.BytesPerSecond,
 	}
-	for _, known := range a.cfg.cluster.Members() {
+	for _, known := range a.cfg.Cluster.Members() {
 		if known.ID == m.ID {
 			s.Name = known.Name
 		}
 	}
-	leader := a.cfg.cluster.Leader()
+	leader := a.cfg.Cluster.Leader()
 	if m.Leading {
 		s.State, leader = "StateLeader", m.ID
 	}

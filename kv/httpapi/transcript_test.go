@@ -420,7 +420,7 @@ func TestTranscripts(t *testing.T) {
 func configFor(path string) httpapi.Config {
 	name := filepath.Base(path)
 	c := newTrio(strings.HasPrefix(name, "sick"))
-	cfg := httpapi.Config{LogLevel: new(slog.LevelVar)}.WithCluster(c)
+	cfg := httpapi.Config{Cluster: c, LogLevel: new(slog.LevelVar)}
 	switch name {
 	case "limits.txt":
 		cfg.MaxWatches, cfg.MaxBodyBytes = 2, 20
@@ -429,7 +429,7 @@ func configFor(path string) httpapi.Config {
 	case "cors-list.txt":
 		cfg.CORS = []string{"http://a.example", "http://b.example"}
 	case "fixed.txt":
-		cfg = httpapi.Config{}.WithCluster(struct{ httpapi.Cluster }{c}) // hides the changes of members, and the statistics
+		cfg.Cluster, cfg.LogLevel = struct{ httpapi.Cluster }{c}, nil // hides Changer and the statistics
 	}
 	return cfg
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/strakeproject/strake/kv/auth"
 )
 
-// v3Server serves the etcd v3 API on the listeners of the v2 API. Package kv/rpc implements it.
-type v3Server interface {
+// V3 serves the etcd v3 API on the listeners of the v2 API. Package kv/rpc implements it.
+type V3 interface {
 	// ServeHTTP serves the paths below /v3, /v3beta, /v3alpha, /livez and /readyz.
 	http.Handler
 	// ServeConn serves a connection with HTTP/2 until it ends. It passes clients without gRPC to the handler

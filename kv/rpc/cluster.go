@@ -59,7 +59,7 @@ func (s clusterService) MemberPromote(ctx context.Context, r *pb.MemberPromoteRe
 	if err := s.requireRoot(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.Member.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, 3*s.electionTimeout())
 	defer cancel()
 	err := wait.Until(ctx, func() error {
 		if m, _ := s.member(r.ID); m.Learner {

@@ -191,7 +191,7 @@ func (c *jsonCall) fail(st *status.Status) {
 
 // serveProbe serves /livez and /readyz, or one check below them. The probes need no user.
 func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request, readiness bool) {
-	ctx, cancel := context.WithTimeout(r.Context(), 3*s.cfg.Member.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(r.Context(), 3*s.electionTimeout())
 	defer cancel()
 	checks := []struct {
 		name string

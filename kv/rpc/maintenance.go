@@ -68,8 +68,8 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 
 func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	err := storeOf(ctx).Defragment(ctx)
-	if err == nil {
-		err = s.cfg.Member.ShrinkLog(ctx)
+	if m, ok := s.cfg.Member.(interface{ ShrinkLog(context.Context) error }); ok && err == nil {
+		err = m.ShrinkLog(ctx)
 	}
 	return &pb.DefragmentResponse{}, err
 }
@@ -92,7 +92,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 func (s maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	ctx := stream.Context()
 	if s.cfg.Member.Status().Leader != 0 {
-		waiting, cancel := context.WithTimeout(ctx, 2*s.cfg.Member.ElectionTimeout())
+		waiting, cancel := context.WithTimeout(ctx, 2*s.electionTimeout())
 		defer cancel()
 		_ = s.store.Sync(waiting)
 	}

@@ -61,7 +61,7 @@ func start(t testing.TB, hold func() error) *server {
 	}
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
 	s := &server{dir: dir, url: "http://" + l.Addr().String(), v2Auth: must(auth.Open(t.Context(), auth.Config{Store: m, Cost: 4}))}
-	s.api = rpc.New(rpc.Config{Member: m, V2Auth: s.v2Auth, BcryptCost: 4})
+	s.api = rpc.New(rpc.Config{Member: m, ElectionTimeout: 100 * time.Millisecond, V2Auth: s.v2Auth, BcryptCost: 4})
 	ctx := t.Context()
 	var serving sync.WaitGroup
 	serving.Go(func() { must(0, httpapi.Serve(ctx, httpapi.Config{Store: m, Auth: s.v2Auth, V3: s.api}, l)) })

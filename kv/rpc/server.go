@@ -41,12 +41,10 @@ import (
 // Version is the release of etcd whose v3 API this package serves. Clients choose features by it.
 const Version = "3.7.0"
 
-// clusterMember is a *member.Member. Package kv/cluster wraps it, to guard RemoveMember.
-type clusterMember interface {
+// Member is a member of a cluster. *member.Member implements it. Defragment also calls its ShrinkLog, if it has one.
+// Calls wait for its CaughtUp, if it has one.
+type Member interface {
 	V3() *mvcc.Store
-	CaughtUp() <-chan struct{}
-	ElectionTimeout() time.Duration
-	ShrinkLog(ctx context.Context) error
 	Level() int
 	WaitLevel(ctx context.Context, level int) error
 	Status() raftstore.Status
@@ -59,8 +57,9 @@ type clusterMember interface {
 
 // Config configures a Server. Member is required.
 type Config struct {
-	// Member is a *member.Member. The type of the field is opaque.
-	Member clusterMember
+	Member Member
+	// ElectionTimeout is that of a Member without a method of this name. Default 1 s.
+	ElectionTimeout time.Duration
 
 	// V2Auth keeps the v3 API from being a way around the users of the v2 API. While those are enabled and
 	// the users of v3 are not, only a v2 user with the role root may use v3. Default: no such check.
@@ -91,7 +90,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Server serves the v3 API. Pass it in httpapi.Config.V3. It is safe for concurrent use.
+// Server serves the v3 API. It implements httpapi.V3, and is safe for concurrent use.
 //
 //	ServeConn --> grpc-go -----+
 //	                           +--> interceptor: level, leader, user --> service --> mvcc.Store
@@ -100,6 +99,7 @@ type Server struct {
 	cfg      Config
 	store    *mvcc.Store
 	stranger *mvcc.Store
+	caughtUp <-chan struct{} // nil if the member does not tell
 	grpc     *grpc.Server
 	routes   map[string]route // by path below /v3; immutable after New
 	tokens   tokens
@@ -122,6 +122,7 @@ const (
 
 // New returns a Server. The caller must close it.
 func New(cfg Config) *Server {
+	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.TokenTTL = cmp.Or(cfg.TokenTTL, 5*time.Minute)
 	cfg.MaxRequestBytes = cmp.Or(cfg.MaxRequestBytes, 3<<19)
 	cfg.ProgressInterval = max(cmp.Or(cfg.ProgressInterval, 10*time.Minute), 100*time.Millisecond)
@@ -132,6 +133,9 @@ func New(cfg Config) *Server {
 	s := &Server{
 		cfg: cfg, store: cfg.Member.V3(), stranger: friend.Of(cfg.Member.V3()).As(""), routes: map[string]route{},
 		bcrypts: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
+	}
+	if member, ok := cfg.Member.(interface{ CaughtUp() <-chan struct{} }); ok {
+		s.caughtUp = member.CaughtUp()
 	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.grpc = grpc.NewServer(
@@ -219,7 +223,7 @@ func (s *Server) admit(ctx context.Context, method string) (context.Context, err
 func (s *Server) awaitCaughtUp(ctx context.Context) error {
 	if !s.hasCaughtUp() {
 		select {
-		case <-s.cfg.Member.CaughtUp():
+		case <-s.caughtUp:
 		case <-s.stopping.Done():
 			return rpctypes.ErrGRPCStopped
 		case <-ctx.Done():
@@ -234,10 +238,10 @@ func (s *Server) awaitCaughtUp(ctx context.Context) error {
 
 func (s *Server) hasCaughtUp() bool {
 	select {
-	case <-s.cfg.Member.CaughtUp():
+	case <-s.caughtUp:
 		return true
 	default:
-		return false
+		return s.caughtUp == nil
 	}
 }
 
@@ -246,7 +250,7 @@ func (s *Server) awaitLevel(ctx context.Context) error {
 	if s.Version() != "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.Member.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, 3*s.electionTimeout())
 	defer cancel()
 	switch err := s.cfg.Member.WaitLevel(ctx, kv.V3Level); {
 	case err == nil:
@@ -294,7 +298,7 @@ func (s *Server) untilStopped(ctx context.Context, call func(context.Context) er
 	defer context.AfterFunc(s.stopping, func() { cancel(rpctypes.ErrGRPCStopped) })()
 	if requiresLeader(ctx) {
 		go func() {
-			for missed, tick := 0, time.Tick(s.cfg.Member.ElectionTimeout()); missed < 3; {
+			for missed, tick := 0, time.Tick(s.electionTimeout()); missed < 3; {
 				select {
 				case <-ctx.Done():
 					return
@@ -333,4 +337,11 @@ func receive[T any](ctx context.Context, recv func() (T, error), buffer int) (<-
 		}
 	}()
 	return requests, func() error { return err }
+}
+
+func (s *Server) electionTimeout() time.Duration {
+	if m, ok := s.cfg.Member.(interface{ ElectionTimeout() time.Duration }); ok {
+		return m.ElectionTimeout()
+	}
+	return s.cfg.ElectionTimeout
 }

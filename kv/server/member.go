@@ -211,7 +211,7 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	defer authority.Close()
 	registry := memberRegistry(m)
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
-	c.V3.Member, c.V3.TempDir, c.V3.Logger = m, c.Member.DataDir, log
+	c.V3.Member, c.V3.ElectionTimeout, c.V3.TempDir, c.V3.Logger = m, c.Member.ElectionTimeout, c.Member.DataDir, log
 	c.V3.V2Auth, c.V3.ClientCertAuth = authority, c.ClientTLS.ClientCertAuth
 	c.V3.MaxRequestBytes = cmp.Or(c.V3.MaxRequestBytes, int(min(c.MaxRequestBytes, 1<<30)))
 	v3 := rpc.New(c.V3)

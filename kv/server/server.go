@@ -59,7 +59,7 @@ type Config struct {
 	MaxRequestBytes int64
 
 	// V3 has the settings of the v3 API, with the defaults of [rpc.Config]. Its MaxRequestBytes defaults to
-	// the one above, if that is set. The server overwrites Member, V2Auth, ClientCertAuth,
+	// the one above, if that is set. The server overwrites Member, ElectionTimeout, V2Auth, ClientCertAuth,
 	// TempDir and Logger. Member.V3 has the settings of the key space.
 	V3 rpc.Config
 	// NoV2 turns the v2 API of a member off. Its keys stay in the store. A proxy only logs a warning.

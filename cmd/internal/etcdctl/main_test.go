@@ -103,8 +103,8 @@ type serverKey struct{}
 // fakeServer serves the HTTP API with a store in memory. Scripts control the members that it
 // reports.
 type fakeServer struct {
-	*tree.Local
-	http *httptest.Server
+	store *tree.Local
+	http  *httptest.Server
 
 	mu      sync.Mutex
 	begun   *sync.Cond // signals changes of watches
@@ -119,9 +119,9 @@ func newServer() (*fakeServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &fakeServer{Local: store, leader: 0x2e1259d415f2a040}
+	s := &fakeServer{store: store, leader: 0x2e1259d415f2a040}
 	s.begun = sync.NewCond(&s.mu)
-	api := httpapi.New(httpapi.Config{Store: s})
+	api := httpapi.New(httpapi.Config{Store: store, Cluster: s})
 	s.http = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("wait") == "true" {
 			w = &watchWriter{ResponseWriter: w, server: s}
@@ -155,7 +155,7 @@ func (w *watchWriter) WriteHeader(status int) {
 func (s *fakeServer) close() {
 	s.http.CloseClientConnections()
 	s.http.Close()
-	_ = s.Close()
+	_ = s.store.Close()
 }
 
 func (s *fakeServer) polled(args []string) error {
@@ -198,7 +198,7 @@ func (s *fakeServer) sick([]string) error {
 	return nil
 }
 
-// The other methods are those of a member, which package httpapi looks for.
+// The other methods implement httpapi.Cluster.
 
 func (s *fakeServer) ClusterID() uint64          { return 0xcdf818194e3a8c32 }
 func (s *fakeServer) Raft() (index, term uint64) { return 1, 1 }
