@@ -62,7 +62,34 @@ func UploadAll(ctx context.Context, c *api.Client, paths []string, o UploadOptio
 	if overlap { // no upload changes the images that another one takes
 		read = sync.OnceValues(read)
 	}
-	return forAll(paths, overlap, func(path string) (Uploaded, error) { return upload(ctx, c, path, o, read) })
+	uploadOne := func(path string) (Uploaded, error) { return upload(ctx, c, path, o, read) }
+	if slices.Contains(o.Replace, record.Launched) {
+		return uploadTogether(ctx, c, paths, uploadOne)
+	}
+	return forAll(paths, overlap, uploadOne)
+}
+
+// uploadTogether lets the rollouts begin when all are requested. Otherwise the first instance could fail before the
+// request for a later one, which would then get the bad file, too.
+func uploadTogether(ctx context.Context, c *api.Client, paths []string, uploadOne func(path string) (Uploaded, error)) (results []Uploaded, err error) {
+	var names []string
+	for _, path := range paths {
+		names = append(names, parseUnitArg(path).name)
+	}
+	if len(names) > 0 && unit.CheckName(names[0]) != nil { // it can have no hold, and its upload tells why
+		return forAll(paths, false, uploadOne)
+	}
+	isUploadError := false
+	err = c.Together(ctx, names, func(string) error {
+		result, err := uploadOne(paths[len(results)])
+		results = append(results, result)
+		isUploadError = err != nil
+		return err
+	})
+	if err != nil && !isUploadError {
+		results = append(results, Uploaded{Name: names[len(results)]})
+	}
+	return results, err
 }
 
 // SetDesiredState changes the desired state of units, and returns them as they were before. A unit that is
