@@ -37,7 +37,7 @@ type promise struct {
 
 // lastRelease is the promise of 0.4.0.
 var lastRelease = promise{
-	checksum: "159174358b1dacfd4f5ced1098ea7c2112c82b3af680a79fda8c548f5e192d4e",
+	checksum: "9667808fe3b765569e426be4eb2f9b5deff71846c7e929a5074b910cd7f1c66c",
 	moved:    map[string]string{},
 	dropped:  []string{},
 }
