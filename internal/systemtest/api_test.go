@@ -31,15 +31,58 @@ type promise struct {
 	checksum string
 	// moved has the types that have a new home, and whose old name no user doc shows.
 	moved map[string]string
-	// dropped has the features that are gone. The changelog has the upgrade step of each that a program can notice.
+	// dropped has the features that are gone; one without a property stands for all its lines.
+	// The changelog has the upgrade step of each that a program can notice.
 	dropped []string
 }
 
 // lastRelease is the promise of 0.4.0.
 var lastRelease = promise{
 	checksum: "9667808fe3b765569e426be4eb2f9b5deff71846c7e929a5074b910cd7f1c66c",
-	moved:    map[string]string{},
-	dropped:  []string{},
+	moved: map[string]string{
+		"schedule/api.Application":        "schedule/record.Application",
+		"schedule/api.Finding":            "schedule/record.Finding",
+		"schedule/registry.Event":         "schedule/record.Event",
+		"schedule/registry.Kind":          "schedule/record.Kind",
+		"schedule/registry.Move":          "schedule/record.Move",
+		"schedule/registry.MoveProgress":  "schedule/record.MoveProgress",
+		"schedule/registry.Recovery":      "schedule/record.Recovery",
+		"schedule/registry.RecoveryPoint": "schedule/record.RecoveryPoint",
+		"schedule/registry.Risk":          "schedule/record.Risk",
+		"schedule/registry.Service":       "schedule/record.Service",
+		"schedule/registry.Verdict":       "schedule/record.Verdict",
+		"schedule/registry.Volume":        "schedule/record.Volume",
+		"schedule/registry.VolumeGroup":   "schedule/record.VolumeGroup",
+		"unit/quadlet.Entry":              "unit/bundle.Entry",
+		"unit/quadlet.Skipped":            "unit/bundle.Skipped",
+	},
+	dropped: []string{
+		// The command is hidden, and only versions before 0.4.0 gave it arguments.
+		"command strake await-ready <1>",
+		"command strake await-ready: runs with 1 arguments",
+		// No program compares these.
+		"go kv/cluster.Config: comparable",
+		"go schedule/api.ServerConfig: comparable",
+		"go schedule/engine.Config: comparable",
+		// The Examples call these methods on a tree.Local, which keeps them.
+		"go kv/tree.Writer.CompareAndSwap",
+		"go kv/tree.Writer.Set",
+		// The functions New take the node and the engine that the programs pass.
+		"go raftstore/raftmetrics.New",
+		"go raftstore/raftmetrics.Source",
+		"go raftstore/raftmetrics.Source.Stats",
+		"go raftstore/raftmetrics.Source.Status",
+		"go schedule/engine/enginemetrics.New",
+		"go schedule/engine/enginemetrics.Source",
+		"go schedule/engine/enginemetrics.Source.Stats",
+		// The page on the architecture names it, and shows no use.
+		"go schedule/registry.Layout",
+		// The pages mean other things with these words.
+		"go overlay/wireguard",
+		"go overlay/wireguard.Backend",
+		"go schedule/registry.Run.Done",
+		"go schedule/registry.Run.Hold",
+	},
 }
 
 var (
@@ -77,7 +120,9 @@ func (a *api) check(t *testing.T, dir string, p promise, update bool) (problems 
 	var kept []string
 	for _, line := range readLines(t, promisedFile) {
 		today := a.resolve(line, p.moved)
-		if !a.features[today] && !slices.Contains(p.dropped, line) {
+		subject, _, _ := strings.Cut(line, ": ")
+		isDropped := slices.Contains(p.dropped, line) || slices.Contains(p.dropped, subject)
+		if !a.features[today] && !isDropped {
 			problems = append(problems, "promised, and removed or changed: "+line)
 		}
 		kept = append(kept, today)

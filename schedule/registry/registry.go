@@ -222,3 +222,6 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 func (reg *Registration) Leave(ctx context.Context) error {
 	return (*recordstore.Registration)(reg).Leave(ctx)
 }
+
+// Judge is [record.Judge].
+func Judge(u Unit, s UnitState, trigger string) record.Verdict { return record.Judge(u, s, trigger) }
