@@ -113,9 +113,15 @@ linters:
         pure:
           list-mode: strict
           files: ["${base-path}/kv/*.go", "${base-path}/kv/memory/*.go", "${base-path}/schedule/*.go", "${base-path}/unit/*.go", "!$test"]
-          allow: [$gostd, github.com/strakeproject/strake, github.com/strakeproject/strake/internal/level$, github.com/strakeproject/strake/internal/plaintext$, github.com/strakeproject/strake/internal/spelling$]
+          allow:
+            - $gostd
+            - github.com/strakeproject/strake/internal/level$
+            - github.com/strakeproject/strake/internal/plaintext$
+            - github.com/strakeproject/strake/internal/spelling$
+            - github.com/strakeproject/strake/kv
+            - github.com/strakeproject/strake/schedule
+            - github.com/strakeproject/strake/unit
           deny:
-            - {pkg: github.com/strakeproject/strake/internal, desc: no I/O here}
             - {pkg: os, desc: no I/O here}
             - {pkg: net$, desc: no I/O here}
             - {pkg: net/http, desc: no I/O here}

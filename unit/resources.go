@@ -22,7 +22,6 @@ type Resources struct {
 // maxAmount is the largest amount of a resource that an option can have.
 const maxAmount = 1 << 51
 
-
 func (r *optionReader) amount(key string, parse func(string) (int64, error)) int64 {
 	var n int64
 	for _, v := range r.newValues(key) {

@@ -15,6 +15,8 @@ type factory struct{}
 
 type factoryDoor = friend.Door[factory]
 
+var _ = Config{factoryDoor: friend.NewDoor(factory{})} // only kv/member uses this door, which the linter cannot see
+
 // New returns a Store for a member of a cluster. The caller must
 //
 //   - put [plumbing.Section] into the state.Machine that raft applies the log to,

@@ -11,11 +11,9 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-var (
-	// ErrRefused means that the machine of a unit cannot load or start it. [Wait] tells why.
-	// A retry is safe.
-	ErrRefused = errors.New("the machine cannot load or start the unit")
-)
+// ErrRefused means that the machine of a unit cannot load or start it. [Wait] tells why.
+// A retry is safe.
+var ErrRefused = errors.New("the machine cannot load or start the unit")
 
 // WaitForState waits until the actual state of a unit is one of the given states, and returns the unit.
 // It does not wait for a global unit. A wait for Launched can fail with [ErrRefused]. A launched unit

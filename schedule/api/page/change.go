@@ -9,7 +9,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -60,7 +59,7 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 		p.send(w, http.StatusConflict, view{User: user, Error: "The change failed: " + err.Error()})
 		return
 	}
-	if err := author.Record(ctx, (*recordstore.Registry)(reg), user.Name, name, text+" on the web page"); err != nil {
+	if err := author.Record(ctx, reg, user.Name, name, text+" on the web page"); err != nil {
 		p.cfg.Logger.Warn("failed to record a change", "err", err)
 	}
 	p.cluster.changes.Add(1)

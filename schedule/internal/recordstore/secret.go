@@ -171,7 +171,7 @@ func (r *Registry) RekeySecrets(ctx context.Context, newKey string) error {
 // to another name.
 func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
 	if err := unit.CheckSecretName(name); err != nil {
-		return nil, &record.InvalidError{err}
+		return nil, &record.InvalidError{Err: err}
 	}
 	if !r.hasSecretKey() {
 		return nil, invalid.Errorf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
