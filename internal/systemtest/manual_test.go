@@ -49,7 +49,7 @@ func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 	pages := filesEndingIn(t, ".md")
 	for name, text := range pages {
 		// The table of old Go names has packages that are gone.
-		current := regexp.MustCompile("(?m)^\\| `.*` \\| the package \\|").ReplaceAllString(text, "")
+		current := regexp.MustCompile(`(?s)\n### Go names\n.*?\n#`).ReplaceAllString(text, "")
 		files := submatches(inRepository, current)
 		for _, link := range submatches(`\]\(([^:)\s]+)\)`, text) {
 			file, anchor, _ := strings.Cut(link, "#")

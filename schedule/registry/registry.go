@@ -5,12 +5,7 @@
 //
 //	cache, err := reg.Follow(ctx, registry.Scope{})
 //	defer cache.Close()
-//	for {
-//		select {
-//		case <-ctx.Done():
-//			return
-//		case <-cache.Changed():
-//		}
+//	for range cache.Changed() {
 //		for _, name := range cache.TakeChanges().Units {
 //			if u, ok := cache.Unit(name); ok {
 //				fmt.Println(name, u.DesiredState)

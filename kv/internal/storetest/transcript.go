@@ -28,7 +28,11 @@ import (
 //
 // Keys and values may be Go string literals. Times are relative to the start of the transcript.
 func testTranscripts(t *testing.T, open Open) {
-	files, err := filepath.Glob("../internal/storetest/testdata/*") // the working directory is the tested package, a child of kv
+	// The working directory is the tested package, a child of kv or of kv/internal.
+	files, err := filepath.Glob("../internal/storetest/testdata/*")
+	if len(files) == 0 {
+		files, err = filepath.Glob("../storetest/testdata/*")
+	}
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no transcripts: %v", err)
 	}
