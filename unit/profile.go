@@ -19,7 +19,7 @@ type Profile struct {
 	Links
 	// Service is the name of the unit in systemd: web.service for web.container.
 	Service string
-	// After and Wants have the names in the settings of [Unit].
+	// After and Wants have the names in the settings of the section "Unit".
 	After, Wants []string
 	// Oneshot is true for Type=oneshot. A Job is a oneshot that is inactive when it has finished,
 	// or has Once=yes.

@@ -42,7 +42,7 @@ type Config struct {
 
 // A Store is the v3 key space on one member. It is safe for concurrent use.
 //
-//	write --command--> Replicator --> applier --commit--> head --> hub --> stream.Poll
+//	write --command-->  raft log  --> applier --commit--> head --> hub --> watches
 //	  ^---------------------result-------'                 |
 //	read ---barrier--> snapshot of the database, with its head
 type Store struct {

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/reboot"
 )
 
-// Image is the operating system on the disk of this machine. Package sysupdate has one. Each method must
+// Image is the operating system on the disk of this machine. Package reboot/host has one. Each method must
 // leave a disk that boots, whenever the power fails.
 type Image interface {
 	// Versions reads the disk.

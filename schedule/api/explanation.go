@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,7 +10,6 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -147,13 +147,17 @@ func (e Explanation) advice() (lines []string) {
 	return lines
 }
 
-// Explain is like [Client.Explain] without assumptions. It uses an overview in place of a server, and does no I/O.
+// Explain is like [Client.Explain] without assumptions and Candidates. It uses an overview from a registry or a node in
+// place of a server, and does no I/O. It refuses the result of [Client.Overview], which lacks what the scheduler needs.
 func Explain(o record.Overview, name string) (e Explanation, err error) {
 	u, exists := o.Unit(name)
 	if !exists {
 		return e, recordstore.ErrUnitNotFound
 	}
-	l := status.Of(o).Layout
+	l, isKnown := o.Stored.Layout.(*layout.Layout)
+	if !isKnown {
+		return e, errors.New("the overview is not from a registry or a node: use Client.Explain")
+	}
 	if e.Explanation, err = schedule.Explain(l.Cluster(), name); err != nil {
 		return e, err
 	}

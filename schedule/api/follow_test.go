@@ -417,3 +417,16 @@ func TestAMachineThatTheClusterHasNeverHadIsNotFound(t *testing.T) {
 		}
 	})
 }
+
+func TestExplainRefusesTheOverviewOfAClient(t *testing.T) {
+	withRig(t, func(r *rig) {
+		file, err := unit.Parse([]byte("[Service]\nExecStart=/a\n"))
+		r.ok(err)
+		r.ok(r.writer.CreateUnit(r.Context(), "a.service", file, record.Launched))
+		o, err := r.client.Overview(r.Context())
+		r.ok(err)
+		if _, err := api.Explain(o, "a.service"); err == nil || errors.Is(err, recordstore.ErrUnitNotFound) {
+			t.Errorf("got %v, want a refusal", err)
+		}
+	})
+}

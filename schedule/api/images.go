@@ -36,7 +36,7 @@ func (s *Server) pullImages(w http.ResponseWriter, r *http.Request, name string)
 	return send(w, images, machineFailure(err))
 }
 
-// Images returns the images that a unit must run, see [recordstore.Registry.Images].
+// Images returns the images that a unit must run. A name is missing until a machine has got its image.
 func (c *Client) Images(ctx context.Context, name string) (unit.Images, error) {
 	return get[unit.Images](ctx, c, unitPath(name)+"/images", nil)
 }

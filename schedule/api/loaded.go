@@ -58,7 +58,7 @@ func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageO
 	return results.Images, nil
 }
 
-// LoadedImages is [recordstore.Registry.LoadedImages]. A server that is too old has none.
+// LoadedImages returns the loaded images, sorted by name. A server that is too old has none.
 func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error) {
 	list, err := get[loadedList](ctx, c, loadedPath, nil)
 	if isUnknownRoute(err) {
@@ -67,7 +67,7 @@ func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error)
 	return list.Images, err
 }
 
-// RemoveLoadedImage is [recordstore.Registry.RemoveLoadedImage].
+// RemoveLoadedImage forgets the name of a loaded image. Units keep their image.
 func (c *Client) RemoveLoadedImage(ctx context.Context, name string) error {
 	return explainLoaded(c.do(ctx, http.MethodDelete, loadedPath, url.Values{"name": {name}}, nil, nil))
 }

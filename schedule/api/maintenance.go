@@ -97,14 +97,21 @@ func (m MachineStatus) isDraining() bool {
 	return m.State == record.FormatMachineState(schedule.Draining)
 }
 
-// WaitForDrain waits until the drain of a machine has ended, and returns its last status even with an error. A
-// blocked drain is no error. It fails if the machine is down. If the drain has failed, the error matches
+// ErrDrainBlocked means that some units cannot leave a machine, and keep running there. MachineStatus.Blocked says why.
+var ErrDrainBlocked = errors.New("some units cannot leave the machine")
+
+// WaitForDrain waits until the drain of a machine has ended, and returns its last status even with an error. It fails
+// if the machine is down, and with [ErrDrainBlocked] if units stay. If the drain has failed, the error matches
 // [ErrMoveFailed]. It retries a server that does not answer until ctx ends.
 //
 // Pass the status from before the drain, if you have it. While a cluster has machines of fleet 1.0, no move
 // records which units worked.
 func (c *Client) WaitForDrain(ctx context.Context, id string, before Status) (MachineStatus, error) {
-	return c.awaitDrain(ctx, id, before, func(Status) string { return "" })
+	m, err := c.awaitDrain(ctx, id, before, func(Status) string { return "" })
+	if err == nil && m.Drain == DrainBlocked {
+		return m, ErrDrainBlocked
+	}
+	return m, err
 }
 
 // awaitDrain also waits while delay returns a reason.
@@ -176,7 +183,7 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 		return err
 	}
 	if m.Metadata[maintenanceKey] == "" {
-		if err := c.setMaintenance(ctx, id, "add", m.State); err != nil {
+		if err := c.SetMetadata(ctx, id, maintenanceKey, m.State); err != nil {
 			return err
 		}
 	}
@@ -230,7 +237,7 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	if err = c.bringBack(ctx, id); err != nil && !errors.Is(err, ErrMoveFailed) {
 		return err
 	}
-	return errors.Join(err, c.setMaintenance(ctx, id, "remove", ""))
+	return errors.Join(err, c.SetMetadata(ctx, id, maintenanceKey, ""))
 }
 
 func (c *Client) bringBack(ctx context.Context, id string) error {
@@ -255,6 +262,11 @@ func (c *Client) machine(ctx context.Context, id string) (Machine, error) {
 	return Machine{}, fmt.Errorf("machine %s is not registered", c.MachineName(ctx, id))
 }
 
-func (c *Client) setMaintenance(ctx context.Context, id, op, state string) error {
-	return c.do(ctx, http.MethodPatch, "machines", nil, []metadataOp{{op, "/" + id + "/metadata/" + maintenanceKey, metadataValue(state)}}, nil)
+// SetMetadata gives a machine a label, which overrides one of its own settings. The empty value removes the label.
+func (c *Client) SetMetadata(ctx context.Context, id, key, value string) error {
+	op := "add"
+	if value == "" {
+		op = "remove"
+	}
+	return c.do(ctx, http.MethodPatch, "machines", nil, []metadataOp{{op, "/" + id + "/metadata/" + key, metadataValue(value)}}, nil)
 }

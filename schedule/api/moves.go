@@ -75,7 +75,7 @@ func (c *Client) Moves(ctx context.Context) ([]record.Move, error) {
 
 // Restart restarts launched units one after the other, and waits for the end. The cluster goes on if ctx
 // ends. If a unit that worked fails, the others are left alone, and the error matches ErrMoveFailed. In a
-// cluster with machines of fleet 1.0, Restart does nothing and returns [recordstore.ErrNoMoves].
+// cluster with machines of fleet 1.0, Restart does nothing and returns [registry.ErrNoMoves].
 func (c *Client) Restart(ctx context.Context, names []string, report func(step string)) error {
 	_, err := c.move(ctx, moveRequest{Restart: names}, report)
 	return err

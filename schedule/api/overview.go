@@ -10,6 +10,7 @@ import (
 
 // Overview returns the machines and units with the verdicts of [Client.Status], for a [RebootGuard].
 // It has no Notices, Services, Groups and Repository, and no texts in Problem. Moved has only moves to the current machine of a unit.
+// Its states are those of fleet 1.0, which are too poor for [record.Judge]: use the verdicts.
 func (c *Client) Overview(ctx context.Context) (record.Overview, error) {
 	volumes, err := c.Volumes(ctx)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {

@@ -29,7 +29,7 @@ type hold struct {
 }
 
 // Together calls a function for each name, and stops at the first error. The changes that the function
-// makes to these units take effect at the same time, see [recordstore.Registry.Hold]. With fleet 1.0
+// makes to these units take effect at the same time, unless a call takes over 20 seconds. With fleet 1.0
 // they take effect one by one.
 func (c *Client) Together(ctx context.Context, names []string, change func(name string) error) (err error) {
 	var held time.Time

@@ -22,7 +22,7 @@ type Status struct {
 	Parted []record.Tie `json:"parted,omitempty"`
 	// Level is the level of the cluster, see [unit.CheckLevel].
 	Level int `json:"level"`
-	// GuardsData is the result of [recordstore.Registry.GuardsData].
+	// GuardsData is true if a service stays with its StateDirectory= and the like, as under strake. fleetd lets it move.
 	GuardsData bool `json:"guardsData,omitempty"`
 
 	Machines map[string]MachineStatus `json:"machines,omitempty"` // the registered ones, by ID

@@ -33,20 +33,21 @@ func (c *Client) VolumeGroups(ctx context.Context) (record.VolumeGroups, error) 
 	return list.Groups, ignoreUnknownRoute(err)
 }
 
-// ForgetKept deletes kept data. See [recordstore.Registry.ForgetKept].
+// ForgetKept ends the record of kept data. Its machine then deletes it.
 func (c *Client) ForgetKept(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"kept": {name}}, nil, nil)
 }
 
-// RecoverVolume carries out a fail-over or a restore, see [recordstore.Registry.RequestRecovery], and waits until
-// the units work. The cluster goes on if ctx ends. The errors are those of Restart.
+// RecoverVolume carries out a fail-over or a restore, and waits until the units work. Without Failover=, the caller
+// must know that a lost source is off. The cluster goes on if ctx ends. The errors are those of Restart.
 //
 // It accepts all risks. A dry run returns them in Move.Risks. Recover of package deploy asks first.
 func (c *Client) RecoverVolume(ctx context.Context, q record.Recovery, report func(step string)) (record.Move, error) {
 	return c.move(ctx, moveRequest{Recovery: &q}, report)
 }
 
-// ForgetVolume ends the record that a machine has a volume. See [recordstore.Registry.ForgetVolume].
+// ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of the
+// volume may start on any machine, without that data. It fails if a unit on that machine writes the volume.
 func (c *Client) ForgetVolume(ctx context.Context, name, machineID string) error {
 	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"name": {name}, "machineID": {machineID}}, nil, nil)
 }
@@ -59,12 +60,15 @@ type volumeMove struct {
 	User record.VolumeUser `json:"user,omitzero"`
 }
 
-// AcceptVolume declares the files of a machine to be the data of a volume. See [recordstore.Registry.AcceptVolume].
+// AcceptVolume declares the files of a machine to be the data of a volume. It copies and deletes nothing. If
+// both machines are the same, the units start on all that it has, even on nothing; AcceptVolume of package deploy checks
+// that first. A retry is safe.
 func (c *Client) AcceptVolume(ctx context.Context, name, from, to string) error {
 	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, From: from, To: to}, nil)
 }
 
-// AdoptVolume records that a machine has the data of a new volume. See [recordstore.Registry.AdoptVolume].
+// AdoptVolume records that a machine has the data of a new volume, before the first unit writes it. That unit
+// will run on this machine, and so will later users. A retry is safe.
 func (c *Client) AdoptVolume(ctx context.Context, name, machineID string, user record.VolumeUser) error {
 	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, To: machineID, User: user}, nil)
 }

@@ -62,7 +62,7 @@ func TestABlockedDrainEndsWhenTheOtherUnitsWork(t *testing.T) {
 		w.deploy(webOnM1 + "-- stay.service --\n" + preferM1 + "Movable=no")
 		w.ok(w.client.SetMachineState(w.Context(), "m1", schedule.Draining))
 		last, err := w.client.WaitForDrain(w.limited(), "m1", api.Status{})
-		w.ok(err)
+		w.want(errors.Is(err, api.ErrDrainBlocked), "true")
 		w.want(last.Drain == api.DrainBlocked, "true")
 		w.want(last.Units, ".stay.service.")
 		w.want(w.where(web), "m[23]")

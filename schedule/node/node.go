@@ -42,7 +42,7 @@ import (
 
 // Node is a running machine. Its methods are safe for concurrent use.
 //
-// Each part (see parts.go) runs in its own goroutine, and uses the store through a cluster.Node:
+// Each part runs in its own goroutine, and uses the store through a cluster.Node:
 //
 //	Gateway ──── etcd v2 API ───────────┐
 //	Socket ───── fleet's API ┐          │

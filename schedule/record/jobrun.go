@@ -13,7 +13,7 @@ import (
 type JobRun struct {
 	Machine string `json:"machineID"`
 	Hash    string `json:"hash"` // of the unit file
-	// Result is one of the constants below, or systemd's word for a failure, such as "exit-code".
+	// Result is JobSucceeded or another constant of its group, or systemd's word for a failure, such as "exit-code".
 	Result   string    `json:"result"`
 	ExitCode int       `json:"exitCode,omitempty"`
 	Started  time.Time `json:"started,omitzero"`

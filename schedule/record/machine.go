@@ -18,8 +18,8 @@ type Machine struct {
 	// PublicIP is the address that is shown to users and that ssh connects to. The zero
 	// Addr if unknown.
 	PublicIP netip.Addr
-	// Metadata are labels by which units select machines. In a Machine that this
-	// package returns, they include the values of SetMetadata, and the map must not be
+	// Metadata are labels by which units select machines. In a Machine from a read,
+	// they include those that were set through the API, and the map must not be
 	// modified.
 	Metadata map[string]string
 	// Facts are labels that the machine detects itself, such as "arch" and "podman" (the Podman
@@ -36,13 +36,13 @@ type Machine struct {
 	Capacity  *schedule.Resources
 	Dedicated string
 	PortRange [2]uint16
-	// State is the state that SetMachineState has set. Join ignores it.
+	// State is the state that an operator has set. A machine cannot register with one.
 	State schedule.MachineState
 	// TTL is how long the machine stays registered after its last heartbeat. It is 0
 	// for a machine of fleet 1.0, which does not publish it. Join ignores it.
 	TTL time.Duration
 	// Identity distinguishes two machines that have the same ID by mistake. It must stay
-	// the same when the agent restarts. See Join.
+	// the same when the agent restarts.
 	Identity string
 	// Moves is true if the agent does the tasks of a Move. Package agent sets it.
 	Moves bool

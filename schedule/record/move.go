@@ -73,7 +73,7 @@ type Move struct {
 	// Changed is the time of the last write while the move stops units on purpose.
 	Changed time.Time `json:"-"`
 
-	// Stored is for the registry.
+	// Stored is opaque. It is for the registry.
 	Stored stored.Key `json:"-"`
 }
 

@@ -8,7 +8,7 @@ const MaxSecretBytes = 512 << 10
 type SecretComparison struct {
 	// IsStored is true if the secret has the value.
 	IsStored bool `json:"isStored"`
-	// Fingerprint is equal for equal names and values. Without Config.SecretKey, it does not help to guess the value.
+	// Fingerprint is equal for equal names and values. Without the key of the cluster, it does not help to guess the value.
 	Fingerprint string `json:"fingerprint"`
 }
 

@@ -65,7 +65,7 @@ type Unit struct {
 	// Empty in a Cache without states.
 	LaunchedOn string
 	// Created is the store index at which the unit was created. An older unit has a
-	// smaller index. ReplaceUnit does not change it.
+	// smaller index. A new file does not change it.
 	Created uint64
 	// Pinned is the ID of the machine that the unit must stay on. It is set when a unit
 	// with the option Pin=first is scheduled for the first time.
@@ -74,15 +74,15 @@ type Unit struct {
 	Ports []uint16
 	// Rollout is the last rollout of the unit, or nil. It must not be changed.
 	Rollout *Rollout
-	// Profile is the profile of File. After BindState, its Volumes include its State.
+	// Profile is the profile of File. Once the unit is bound to its State, its Volumes include that.
 	Profile unit.Profile
-	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a Cache, a
-	// Layout and an Overview know them. They must not be changed.
+	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a cache
+	// of the registry and an Overview know them. They must not be changed.
 	Move  *Move
 	Moved []Move
 	// Application is the application that the unit belongs to, see [ApplicationOf].
 	Application ApplicationName
-	// OwnApplication is the name that SetApplication has stored for this very unit, or "".
+	// OwnApplication is the name that is stored for this very unit, or "".
 	OwnApplication ApplicationName `json:"-"`
 	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
 	Runs []JobRun `json:"-"`

@@ -30,7 +30,7 @@ type Volume struct {
 	// Users are all units that have ever been placed there to write the volume. The unit of a
 	// "fleetctl run" goes when it is destroyed. If it was the only user, its service takes its place.
 	Users []VolumeUser `json:"users"`
-	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
+	// Forgotten is set by "fleetctl volume forget", and for the unused copy of a move.
 	// The record remains so that an older pin cannot bring it back.
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Application is that of its users. It stays when they are destroyed.

@@ -62,7 +62,12 @@ func ExampleCache_TakeChanges() {
 		log.Fatal(err)
 	}
 	defer cache.Close()
-	for range cache.Changed() {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-cache.Changed():
+		}
 		for _, name := range cache.TakeChanges().Units {
 			if u, ok := cache.Unit(name); ok {
 				fmt.Println(name, u.DesiredState)

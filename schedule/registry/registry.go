@@ -5,7 +5,12 @@
 //
 //	cache, err := reg.Follow(ctx, registry.Scope{})
 //	defer cache.Close()
-//	for range cache.Changed() {
+//	for {
+//		select {
+//		case <-ctx.Done():
+//			return
+//		case <-cache.Changed():
+//		}
 //		for _, name := range cache.TakeChanges().Units {
 //			if u, ok := cache.Unit(name); ok {
 //				fmt.Println(name, u.DesiredState)
@@ -74,7 +79,7 @@ func New(store kv.Store, cfg Config) *Registry {
 
 func (r *Registry) records() *recordstore.Registry { return (*recordstore.Registry)(r) }
 
-// Errors for errors.Is, also from a client of the API. A call that returns one of them had no effect.
+// Errors for errors.Is. ErrUnitNotFound and ErrNoMoves also come from a client of the API. A call that returns one of them had no effect.
 var (
 	// ErrUnitNotFound means that no unit has that name.
 	ErrUnitNotFound = recordstore.ErrUnitNotFound
@@ -88,17 +93,21 @@ var (
 	ErrMachineExists = recordstore.ErrMachineExists
 	// ErrSuperseded means that a newer process has joined with the same machine ID. The older process must stop.
 	ErrSuperseded = recordstore.ErrSuperseded
-	// ErrRebalancePending means that the engine has not yet handled the previous rebalance. Retry later.
-	ErrRebalancePending = recordstore.ErrRebalancePending
+	// ErrNoMoves means that the cluster has machines of fleet 1.0, which cannot take part in a move or a restart.
+	ErrNoMoves = recordstore.ErrNoMoves
 )
 
-// The nouns that most programs need. Package record has their descriptions, and all others.
-type (
-	Unit      = record.Unit
-	UnitState = record.UnitState
-	Machine   = record.Machine
-	State     = record.State
-)
+// Unit is a unit of the cluster. Package record describes it, and all other nouns.
+type Unit = record.Unit
+
+// UnitState is the state of a unit on one machine.
+type UnitState = record.UnitState
+
+// Machine is a machine of the cluster.
+type Machine = record.Machine
+
+// State is a desired or actual state of a unit.
+type State = record.State
 
 // The states of a unit.
 const (

@@ -464,11 +464,11 @@ func reason(name string, err error) error {
 	return err
 }
 
-// unknownKey is an error of Podman's generator, as [Runner.Load] reports it.
+// unknownKey is an error of Podman's generator, as the runner reports it.
 var unknownKey = regexp.MustCompile(`(\S+): (unsupported key '.+' in group '.*')`)
 
-// AddLine inserts a line number into Podman's message about an unsupported key, as [Runner.Load]
-// returns it. It finds the line by reading the Quadlet file from dir. Other texts stay unchanged.
+// AddLine inserts a line number into Podman's message about an unsupported key, as the runner
+// of package quadlet returns it. It finds the line by reading the Quadlet file from dir. Other texts stay unchanged.
 func AddLine(dir fs.FS, text string) string {
 	m := unknownKey.FindStringSubmatch(text)
 	if m == nil {

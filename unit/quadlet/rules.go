@@ -261,7 +261,7 @@ func (r *Runner) saveClient(b podman.Bundle, overlay member, members []member) e
 	return err
 }
 
-// ResolverClient describes the service of Compose with an address on the overlay, for the server at Overlay.DNS. It
+// ResolverClient describes the service of Compose with an address on the overlay, for the DNS server of a node. It
 // returns the service's networks with Driver=overlay, and the DNS servers for all other names. For another address it
 // returns nothing. The directory is the Config.Dir of the Runner.
 func ResolverClient(dir string, addr netip.Addr) (networks []string, servers []netip.Addr) {

@@ -117,10 +117,10 @@ func (w *waiter) drained(ctx context.Context, id string, before api.Status) erro
 		return fmt.Errorf("timed out %s", s.Reason)
 	case errors.Is(err, errTimeout):
 		return fmt.Errorf("timed out waiting for machine %s to drain, it still has %s", w.machineName(ctx, id, false), strings.Join(s.Units, ", "))
+	case errors.Is(err, api.ErrDrainBlocked):
+		return w.blockedError(ctx, id, s)
 	case err != nil:
 		return err
-	case s.Drain == api.DrainBlocked:
-		return w.blockedError(ctx, id, s)
 	}
 	w.output.Lock()
 	defer w.output.Unlock()

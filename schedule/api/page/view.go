@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -394,7 +395,9 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
-	full, err := api.Explain(s.Overview, name)
+	overview := s.Overview
+	overview.Stored.Layout = status.Of(overview).Layout // Config.Status may give one without
+	full, err := api.Explain(overview, name)
 	if err != nil {
 		return v, false
 	}
