@@ -59,7 +59,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *layout.Layout, name, ma
 	if m == nil {
 		return nil
 	}
-	if isGone, err := r.hasLeftForgottenData(ctx, l, m.Unit, machine); isGone || err != nil {
+	if isGone, err := r.hasLeftItsData(ctx, l, m.Unit, machine); isGone || err != nil {
 		return err
 	}
 	for _, v := range m.Profile.Volumes {
@@ -108,13 +108,16 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *layout.Layout, name, ma
 	return nil
 }
 
-// hasLeftForgottenData reports whether a layout has seen a forget, but not yet the end of the unit before it. Its
-// records would undo the forget.
-func (r *Registry) hasLeftForgottenData(ctx context.Context, l *layout.Layout, u record.Unit, machine string) (bool, error) {
-	isForgotten := func(v unit.Volume) bool {
-		return slices.ContainsFunc(l.VolumesByName[v.Name], func(c record.Volume) bool { return c.Machine == machine && c.Forgotten })
+// hasLeftItsData reports whether a layout has seen that a record has dropped a unit, but not yet the end of the
+// unit before that. Its records would undo a forget, or make an ended run a user again.
+func (r *Registry) hasLeftItsData(ctx context.Context, l *layout.Layout, u record.Unit, machine string) (bool, error) {
+	isDropped := func(v unit.Volume) bool {
+		return slices.ContainsFunc(l.VolumesByName[v.Name], func(c record.Volume) bool {
+			lacksRun := u.Profile.Compose.OneOff && !v.ReadOnly && !c.UsedBy(u.Name)
+			return c.Machine == machine && (c.Forgotten || lacksRun)
+		})
 	}
-	if u.Machine != machine || !slices.ContainsFunc(u.Profile.Volumes, isForgotten) {
+	if u.Machine != machine || !slices.ContainsFunc(u.Profile.Volumes, isDropped) {
 		return false, nil
 	}
 	present, err := r.Unit(ctx, u.Name)
