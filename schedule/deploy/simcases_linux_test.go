@@ -174,3 +174,11 @@ func TestASourceThatReturnsWithoutItsDataSpoilsNoCopy(t *testing.T) {
 		s.want(s.shopGroup().Machine == source, "false")
 	})
 }
+
+func TestTheLastCopyOfDataThatARestoreHasReplacedIsKept(t *testing.T) {
+	simulateCase(t, 2, func(s *simulation) {
+		time.Sleep(time.Minute)
+		s.play(round{s.restoreShop(), []strike{hit("lost disk", "source", "restore starting", time.Minute)}})
+		s.locked(func() { s.want(s.needsPerson, "true") })
+	})
+}

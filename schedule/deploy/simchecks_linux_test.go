@@ -10,6 +10,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -215,6 +216,9 @@ func (s *simulation) whyUnsettled() string {
 	if s.locked(func() { down = time.Since(s.answered) }); down > 2*time.Second {
 		return "the site does not answer"
 	}
+	if name := s.strayCopy(); name != "" {
+		return name + " is of a past epoch, and neither kept nor deleted"
+	}
 	// These tell of the past. They end with a command or with time.
 	news := []record.FindingCode{code.WritesLost, code.ReleaseFailed, code.JobMissed, code.BackupTestFailed, code.BackupOld}
 	for _, n := range s.findings() {
@@ -226,6 +230,22 @@ func (s *simulation) whyUnsettled() string {
 		}
 	}
 	return ""
+}
+
+// strayCopy returns a snapshot whose fate is open, or "".
+func (s *simulation) strayCopy() (stray string) {
+	g := s.shopGroup()
+	s.locked(func() {
+		for id := range s.machines {
+			for name, t := range s.disks[id].trees {
+				isNamed := g.Holder(id) != nil && g.Holder(id).Snapshot == name
+				if epoch.IsCopied(name) && epoch.Of(name) != g.Epoch && len(t.Rows[shopRows]) > 0 && !isNamed {
+					stray = name + " on " + id
+				}
+			}
+		}
+	})
+	return stray
 }
 
 // awaitsRepetition reports whether a migration with Once=yes has begun, and has not succeeded. Only a person may repeat it.

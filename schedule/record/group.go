@@ -36,7 +36,7 @@ type VolumeGroup struct {
 	// Ended has the End or the ReplacedBy of the data that the last restore has replaced, until its Machine reports that
 	// as kept data. Its Name is the epoch.
 	Ended *KeptData `json:"ended,omitempty"`
-	// Covered has the last snapshots that a later epoch continues, or that a user has given up. The machines delete
+	// Covered has the last snapshots that the live data continues, or that a user has given up. The machines delete
 	// the data of a past epoch only up to such a snapshot. It also names the live data of each epoch that a move has begun,
 	// or that a restore has ended.
 	Covered []string `json:"covered,omitempty"`

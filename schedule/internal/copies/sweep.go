@@ -230,7 +230,8 @@ func (s sweep) isMoving(epoch string) bool {
 func (s sweep) isSuperseded(o subvolume) bool {
 	names := slices.Clone(s.g.Covered)
 	for _, kept := range s.g.Kept {
-		if kept.Update == nil {
+		_, isUp := s.cache.Load().Machine(kept.Machine)
+		if kept.Update == nil && isUp && !kept.IsMissing {
 			names = append(names, kept.Snapshot)
 		}
 	}

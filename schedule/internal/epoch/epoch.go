@@ -63,6 +63,9 @@ func IsFrom(snapshot string, t time.Time) bool {
 // IsLive reports whether an epoch is from Live.
 func IsLive(recorded string) bool { return strings.Contains(recorded, "/live-") }
 
+// IsCopied reports whether the name of a subvolume is that of a snapshot for copies and moves.
+func IsCopied(subvolume string) bool { return strings.Contains(subvolume, "/snap-") }
+
 // Left returns the mark of a copy that a move to a machine has left behind.
 func Left(machineID string) string { return leftPrefix + machineID }
 

@@ -46,6 +46,10 @@ func Switched(g *record.VolumeGroup, m record.Move, endpoint string, now time.Ti
 // continueFrom records that the next epoch has grown from a snapshot of this one. The old source becomes a holder.
 // After a fail-over, it must first show that it has the snapshot.
 func continueFrom(g *record.VolumeGroup, m record.Move) {
+	if from := epoch.Of(m.Group.Snapshot); from != g.Epoch {
+		isOfThatEpoch := func(name string) bool { return epoch.IsCopied(name) && epoch.Of(name) == from }
+		uncover(g, max(0, slices.IndexFunc(g.Covered, isOfThatEpoch)))
+	}
 	g.Covered = append(g.Covered, m.Group.Snapshot)
 	g.Holders = append(g.Holders, record.Holder{
 		Machine:  m.From,
@@ -53,6 +57,21 @@ func continueFrom(g *record.VolumeGroup, m record.Move) {
 		Time:     m.Group.Time,
 		Filling:  m.IsRecovery(),
 	})
+}
+
+// uncover records that the live data no longer continues the snapshots in Covered from an index on. A machine that
+// still has one may have the last data of its epoch.
+func uncover(g *record.VolumeGroup, from int) {
+	left := g.Covered[from:]
+	g.Covered = slices.Clone(g.Covered[:from])
+	for _, name := range left {
+		if epoch.IsCopied(name) {
+			name = epoch.Live(g.ID, epoch.Of(name))
+		}
+		if !slices.Contains(g.Covered, name) {
+			g.Covered = append(g.Covered, name)
+		}
+	}
 }
 
 // noteLoss reports the writes that a fail-over leaves on the old source.
@@ -68,9 +87,8 @@ func noteLoss(g *record.VolumeGroup, m record.Move, now time.Time) {
 
 // goBack records a restore. The copies no longer lead to the live data.
 func goBack(g *record.VolumeGroup, restore record.GroupMove) {
-	if ended := epoch.Live(g.ID, g.Epoch); !slices.Contains(g.Covered, ended) {
-		g.Covered = append(g.Covered, ended)
-	}
+	g.Covered = append(g.Covered, epoch.Live(g.ID, g.Epoch))
+	uncover(g, 0)
 	if restore.Undo != nil {
 		g.Version = slices.DeleteFunc(slices.Clone(restore.Undo.Units), func(v record.UnitVersion) bool { return v.Hash == "" })
 	}

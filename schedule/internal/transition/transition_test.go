@@ -92,6 +92,28 @@ func TestEachChangeTouchesOnlyItsFieldsAndKeepsTheInvariants(t *testing.T) {
 	}
 }
 
+func TestOnlySnapshotsThatTheLiveDataContinuesAreCovered(t *testing.T) {
+	const first, second, earlier = "g/snap-c-5-1", "g/snap-d-7-2", "g/snap-d-6-2"
+	for _, c := range []struct {
+		cause record.MoveCause
+		from  string
+		want  []string
+	}{
+		{record.MoveVolume, oldSnapshot, []string{"g/live-d", first, "g/kept-b-1-1", "g/live-e", second, "g/live-f", oldSnapshot}},
+		{record.MoveFailover, second, []string{"g/live-d", first, "g/kept-b-1-1", "g/live-e", "g/live-f", second}},
+		{record.MoveFailover, earlier, []string{"g/live-d", first, "g/kept-b-1-1", "g/live-e", "g/live-f", earlier}},
+		{record.MoveFailover, "g/snap-c-4-1", []string{"g/live-d", "g/live-c", "g/kept-b-1-1", "g/live-e", "g/live-f", "g/snap-c-4-1"}},
+		{record.MoveRestore, "", []string{"g/live-d", "g/live-c", "g/kept-b-1-1", "g/live-e", "g/live-f"}},
+	} {
+		g := soundGroup()
+		g.Covered = []string{"g/live-d", first, "g/kept-b-1-1", "g/live-e", second}
+		transition.Switched(&g, record.Move{Cause: c.cause, From: "m1", To: "m2", Group: record.GroupMove{Epoch: "f", Snapshot: c.from}}, "", now)
+		if !reflect.DeepEqual(g.Covered, c.want) {
+			t.Errorf("%s from %q:\ngot  %q\nwant %q", c.cause, c.from, g.Covered, c.want)
+		}
+	}
+}
+
 func running(name string, application record.ApplicationName, file byte) record.Unit {
 	return record.Unit{Name: name, Application: application, Hash: unit.Hash{file}, DesiredState: record.Launched}
 }
