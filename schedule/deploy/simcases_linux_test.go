@@ -182,3 +182,12 @@ func TestTheLastCopyOfDataThatARestoreHasReplacedIsKept(t *testing.T) {
 		s.locked(func() { s.want(s.needsPerson, "true") })
 	})
 }
+
+func TestALostAnswerOfTheStoreFailsNoRecoveryPoint(t *testing.T) {
+	simulateCase(t, 2, func(s *simulation) {
+		for range 4 {
+			s.play(round{s.deployGood(), []strike{hit("lost answers", "source", releasePending, 20*time.Second)}})
+			s.want(s.running, fmt.Sprint(s.latest))
+		}
+	})
+}

@@ -216,7 +216,11 @@ func (k *Keeper) serve(ctx context.Context, w io.Writer, query url.Values) error
 		return k.lend(ctx, w, query)
 	}
 	if query.Has("before") {
-		return k.takePoint(ctx, id, query.Get("before"), query.Get("file"))
+		err := k.takePoint(ctx, id, query.Get("before"), query.Get("file"))
+		if _, isRefused := errors.AsType[refusedError](err); isRefused {
+			fmt.Fprint(w, refusedAnswer)
+		}
+		return err
 	}
 	for _, name := range append(query["have"], name) {
 		defer k.pin(name)()

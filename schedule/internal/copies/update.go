@@ -27,8 +27,9 @@ const (
 )
 
 // KeepPoints returns nil when each group that a new file of a unit may change has a point from before it. See
-// record.Update.
+// record.Update. It fails at once if a pool refuses the snapshot. A bad link or a slow store gets pointLimit.
 func (k *Keeper) KeepPoints(ctx context.Context, u record.Unit) error {
+	var firstFailure time.Time
 	for pause := time.Duration(0); ; pause = pointRetry {
 		if err := wait.Sleep(ctx, pause); err != nil {
 			return err
@@ -48,12 +49,22 @@ func (k *Keeper) KeepPoints(ctx context.Context, u record.Unit) error {
 			return nil
 		}
 		for _, g := range groups {
-			if err := k.askForPoint(ctx, g, u, machines); err != nil {
+			err := k.askForPoint(ctx, g, u, machines)
+			if err == nil {
+				continue
+			}
+			firstFailure = cmp.Or(firstFailure, time.Now())
+			if _, isRefused := errors.AsType[refusedError](err); isRefused || time.Since(firstFailure) >= pointLimit {
 				return fmt.Errorf("volume %s: %w", g.Volumes[0].Name, err)
 			}
 		}
 	}
 }
+
+// refusedError means that the pool of a source takes no snapshot. The source sends refusedAnswer before the error.
+type refusedError struct{ error }
+
+const refusedAnswer = "refused"
 
 func isPartOfUndo(u record.Unit, moves []record.Move) bool {
 	return slices.ContainsFunc(moves, func(m record.Move) bool {
@@ -69,7 +80,10 @@ func (k *Keeper) askForPoint(ctx context.Context, g record.VolumeGroup, u record
 	if reason == "" {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
 		defer cancel()
-		_, err := k.ask(ctx, g.Machine, pointLimit, url.Values{"group": {g.ID}, "before": {u.Name}, "file": {u.Hash.String()}})
+		answer, err := k.ask(ctx, g.Machine, pointLimit, url.Values{"group": {g.ID}, "before": {u.Name}, "file": {u.Hash.String()}})
+		if err != nil && (answer == refusedAnswer || ctx.Err() != nil) {
+			return refusedError{err}
+		}
 		return err
 	}
 	units, err := k.Registry.Units(ctx)
@@ -149,7 +163,7 @@ func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g record.VolumeGroup)
 	}
 	name, err := k.snapshot(ctx, liveOf(g), "undo")
 	if err != nil {
-		return point, err
+		return point, refusedError{err}
 	}
 	return k.describeKept(epoch.Name(), parse(name))
 }
