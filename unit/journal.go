@@ -35,7 +35,7 @@ func (o JournalOptions) Filter(entries iter.Seq2[JournalEntry, error]) iter.Seq2
 		}
 		for e, err := range entries {
 			isLate := !o.Until.IsZero() && e.Time.After(o.Until)
-			isMatch := !isLate && pattern.MatchString(e.Message)
+			isMatch := !isLate && (o.Grep == "" || pattern.MatchString(e.Message))
 			isSelected := !e.Time.Before(o.Since) && (isMatch || e.Dropped() > 0)
 			if (isSelected || err != nil) && !yield(e, err) {
 				return

@@ -186,6 +186,9 @@ type JournalOptions struct {
 	// see Filter. Grep is a regular expression for the message. Without a capital letter it ignores case.
 	Since, Until time.Time
 	Grep         string
+	// Last tells that the caller needs only so many of the selected lines, from the end. It may still get more.
+	// Use it with a negative Lines, and without Follow.
+	Last int
 }
 
 // JournalEntry is one line in the log of a unit.

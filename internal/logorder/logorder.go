@@ -19,14 +19,11 @@ type Line[T any] struct {
 // sortInterval is the minimum time for which Sort buffers a live line.
 const sortInterval = 100 * time.Millisecond
 
-// Sort yields lines by time until the channel is closed, and errors at once. If the lines are live, it delays each
-// by 0.1 to 0.2 s, because an older line may still arrive from another log. Otherwise it waits for all lines.
-func Sort[T any](lines <-chan Line[T], isLive bool) iter.Seq2[T, error] {
+// Sort yields live lines by time until the channel is closed, and errors at once. It delays each line by 0.1 to 0.2 s,
+// because an older line may still arrive from another log.
+func Sort[T any](lines <-chan Line[T]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
-		var tick <-chan time.Time
-		if isLive {
-			tick = time.Tick(sortInterval)
-		}
+		tick := time.Tick(sortInterval)
 		var waiting []Line[T]
 		for open, ticks := true, 0; open; {
 			var due []Line[T]

@@ -328,6 +328,9 @@ func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.
 			query.Set(key, value)
 		}
 	}
+	if opts.Last > 0 {
+		query.Set("last", strconv.Itoa(opts.Last))
+	}
 	return func(yield func(unit.JournalEntry, error) bool) {
 		resp, err := c.request(ctx, http.MethodGet, unitPath(name)+"/journal", query, nil)
 		if err != nil {

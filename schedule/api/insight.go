@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -117,8 +118,9 @@ func sendJournal(ctx context.Context, w http.ResponseWriter, entries iter.Seq2[u
 
 func journalQuery(r *http.Request) (machine string, opts unit.JournalOptions, err error) {
 	query := r.URL.Query()
-	if lines := query.Get("lines"); lines != "" {
-		if opts.Lines, err = strconv.Atoi(lines); err != nil {
+	for key, count := range map[string]*int{"lines": &opts.Lines, "last": &opts.Last} {
+		lines := cmp.Or(query.Get(key), "0")
+		if *count, err = strconv.Atoi(lines); err != nil {
 			return "", opts, fmt.Errorf("invalid number of lines %q", lines)
 		}
 	}

@@ -25,23 +25,40 @@ type LogLine struct {
 // An error comes with the Log that has failed, and the other journals go on. When ctx ends, the
 // sequence ends without an error.
 func MergeJournals(ctx context.Context, source JournalSource, logs []UnitLog, opts unit.JournalOptions) iter.Seq2[LogLine, error] {
+	read := func(ctx context.Context, i int) iter.Seq[arrival] {
+		return func(yield func(arrival) bool) {
+			for e, err := range source.Journal(ctx, logs[i].MachineID, logs[i].Unit, opts) {
+				isWanted := err == nil || ctx.Err() == nil
+				if isWanted && !yield(arrivalOf(logs[i], e, err)) {
+					return
+				}
+			}
+		}
+	}
+	if !opts.Follow || len(logs) == 1 {
+		return logorder.Merge(ctx, len(logs), read)
+	}
 	return func(yield func(LogLine, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		lines := readJournals(ctx, source, logs, opts)
+		lines := make(chan arrival)
+		var reading sync.WaitGroup
+		for i := range logs {
+			reading.Go(func() {
+				for l := range read(ctx, i) {
+					lines <- l
+				}
+			})
+		}
+		go func() {
+			reading.Wait()
+			close(lines)
+		}()
 		defer func() {
 			cancel()
 			for range lines { // until the readers have ended
 			}
 		}()
-		if len(logs) > 1 || !opts.Follow {
-			logorder.Sort(lines, opts.Follow)(yield)
-			return
-		}
-		for l := range lines {
-			if !yield(l.Value, l.Err) {
-				return
-			}
-		}
+		logorder.Sort(lines)(yield)
 	}
 }
 
@@ -50,24 +67,4 @@ type arrival = logorder.Line[LogLine]
 
 func arrivalOf(l UnitLog, e unit.JournalEntry, err error) arrival {
 	return arrival{Value: LogLine{l, e}, Time: e.Time, Err: err}
-}
-
-// readJournals reads all journals at once. It closes the channel when they have ended.
-func readJournals(ctx context.Context, source JournalSource, logs []UnitLog, opts unit.JournalOptions) <-chan arrival {
-	lines := make(chan arrival)
-	var reading sync.WaitGroup
-	for _, l := range logs {
-		reading.Go(func() {
-			for e, err := range source.Journal(ctx, l.MachineID, l.Unit, opts) {
-				if err == nil || ctx.Err() == nil {
-					lines <- arrivalOf(l, e, err)
-				}
-			}
-		})
-	}
-	go func() {
-		reading.Wait()
-		close(lines)
-	}()
-	return lines
 }

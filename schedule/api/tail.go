@@ -80,7 +80,7 @@ func FollowJournals(ctx context.Context, source JournalSource, watch LogWatch, o
 			for range f.lines { // until the readers have ended
 			}
 		}()
-		logorder.Sort(f.lines, true)(yield)
+		logorder.Sort(f.lines)(yield)
 	}
 }
 

@@ -25,18 +25,15 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	if !unit.Name(name).IsQuadlet() {
 		return r.runner.Journal(ctx, name, opts)
 	}
-	limit := cmp.Or(opts.Lines, 10)
-	pastOpts := opts
-	pastOpts.Follow = false
-	pastOpts.Lines = 4 * limit // some of them are events
 	return func(yield func(unit.JournalEntry, error) bool) {
 		begin := time.Now()
 		cursors := map[string]*logorder.Cursor{}
 		for _, service := range r.loggingServices(name) {
 			cursors[service] = new(logorder.Cursor)
 		}
+		limit := cmp.Or(opts.Lines, 10)
 		var past []unit.JournalEntry
-		for line, err := range linesOf(name, r.mergeJournals(ctx, cursors, pastOpts)) {
+		for line, err := range linesOf(name, r.mergeJournals(ctx, cursors, opts)) {
 			if err == nil && limit > 0 {
 				past = append(past, line)
 			} else if !yield(line, err) || err != nil && opts.Follow {
@@ -70,47 +67,35 @@ func linesOf(name string, lines iter.Seq2[unit.JournalEntry, error]) iter.Seq2[u
 	return func(yield func(unit.JournalEntry, error) bool) {
 		for line, err := range lines {
 			line.Unit = name
-			isEvent := err == nil && line.Identifier == "podman"
-			if !isEvent && !yield(line, err) {
+			isWanted := err != nil || isNoEvent(line)
+			if isWanted && !yield(line, err) {
 				return
 			}
 		}
 	}
 }
 
-// mergeJournals yields the past lines of several services by time, and advances their cursors. It keeps only one line
-// of each in memory.
+func isNoEvent(line unit.JournalEntry) bool { return line.Identifier != "podman" }
+
+// mergeJournals yields the past lines of several services by time, and advances their cursors.
 func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logorder.Cursor, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	type head struct {
-		line   unit.JournalEntry
-		cursor *logorder.Cursor
-		next   func() (unit.JournalEntry, error, bool)
-	}
-	return func(yield func(unit.JournalEntry, error) bool) {
-		var heads []head // sorted by time
-		advance := func(h head) bool {
-			line, err, ok := h.next()
-			if ok && err == nil {
-				h.cursor.Advance(line.Time, line.Message)
-				heads = append(heads, head{line, h.cursor, h.next})
-				slices.SortStableFunc(heads, func(a, b head) int { return a.line.Time.Compare(b.line.Time) })
-			}
-			return err == nil || yield(line, err)
+	opts.Follow = false
+	services := slices.Sorted(maps.Keys(cursors))
+	return logorder.Merge(ctx, len(services), func(ctx context.Context, i int) iter.Seq[logorder.Line[unit.JournalEntry]] {
+		read := func(o unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+			return r.runner.Journal(ctx, services[i], o)
 		}
-		for _, service := range slices.Sorted(maps.Keys(cursors)) {
-			next, stop := iter.Pull2(r.runner.Journal(ctx, service, opts))
-			defer stop()
-			if !advance(head{cursor: cursors[service], next: next}) {
-				return
+		return func(yield func(logorder.Line[unit.JournalEntry]) bool) {
+			for line, err := range logorder.Only(isNoEvent, opts, read) {
+				if err == nil {
+					cursors[services[i]].Advance(line.Time, line.Message)
+				}
+				if !yield(logorder.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}) {
+					return
+				}
 			}
 		}
-		for len(heads) > 0 {
-			first := heads[0]
-			if heads = heads[1:]; !yield(first.line, nil) || !advance(first) {
-				return
-			}
-		}
-	}
+	})
 }
 
 // followJournals yields the lines behind the cursors by time. A service that the unit gets later starts at begin.
@@ -152,6 +137,6 @@ func (r *Runner) followJournals(ctx context.Context, name string, cursors map[st
 			for range lines { // until the readers have ended
 			}
 		}()
-		logorder.Sort(lines, true)(yield)
+		logorder.Sort(lines)(yield)
 	}
 }

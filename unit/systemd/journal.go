@@ -1,12 +1,16 @@
 package systemd
 
 import (
+	"bufio"
+	"bytes"
 	"cmp"
-	"encoding/json"
+	"encoding/binary"
 	"errors"
 	"io"
 	"iter"
+	"math"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/unit"
@@ -26,12 +30,12 @@ func journalCommand(filter string, opts unit.JournalOptions) []string {
 	case opts.Lines < 0:
 		lines = "all"
 	}
-	command := []string{"journalctl", filter, "--lines=" + lines, "--output=json", "--all", "--quiet"}
+	command := []string{"journalctl", filter, "--lines=" + lines, "--output=export", "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_PID,_COMM", "--quiet"}
 	if !opts.Since.IsZero() {
-		command = append(command, "--since=@"+strconv.FormatInt(max(opts.Since.Unix(), 0), 10))
+		command = append(command, "--since="+journalTime(opts.Since))
 	}
 	if !opts.Until.IsZero() {
-		command = append(command, "--until=@"+strconv.FormatInt(max(opts.Until.Unix()+1, 0), 10))
+		command = append(command, "--until="+journalTime(opts.Until))
 	}
 	if opts.Follow {
 		command = append(command, "--follow")
@@ -39,69 +43,83 @@ func journalCommand(filter string, opts unit.JournalOptions) []string {
 	return command
 }
 
+func journalTime(t time.Time) string {
+	return "@" + strconv.FormatInt(max(t.UnixMicro(), 0), 10) + "us"
+}
+
 // ReadJournal returns the log lines of a unit from the output of [JournalCommand].
 func ReadJournal(output io.Reader, name string) iter.Seq2[unit.JournalEntry, error] {
 	return func(yield func(unit.JournalEntry, error) bool) {
-		for lines := json.NewDecoder(output); ; {
-			var line journalLine
-			err := lines.Decode(&line)
-			if errors.Is(err, io.EOF) {
-				return
+		fields := bufio.NewScanner(output)
+		fields.Buffer(make([]byte, 64<<10), math.MaxInt32) // journald takes at most 768 MiB
+		fields.Split(splitFields)
+		var e unit.JournalEntry
+		var program string
+		isBegun := false
+		for fields.Scan() {
+			key, value := cutField(fields.Bytes())
+			switch isBegun = len(key) > 0; string(key) { // of a repeated field, the first value counts
+			case "__REALTIME_TIMESTAMP":
+				microseconds, _ := strconv.ParseInt(string(value), 10, 64) // journalctl makes this field
+				e.Time = time.UnixMicro(microseconds)
+			case "_PID":
+				e.PID, _ = strconv.Atoi(string(value)) // journald makes this field
+			case "_COMM":
+				program = string(value)
+			case "SYSLOG_IDENTIFIER":
+				e.Identifier = cmp.Or(e.Identifier, string(value))
+			case "MESSAGE":
+				e.Message = cmp.Or(e.Message, string(value))
+			case "":
+				e.Unit = name
+				e.Identifier = cmp.Or(e.Identifier, program)
+				if !yield(e, nil) {
+					return
+				}
+				e, program = unit.JournalEntry{}, ""
 			}
-			if err != nil {
-				yield(unit.JournalEntry{}, err)
-				return
-			}
-			if !yield(line.entry(name), nil) {
-				return
-			}
+		}
+		if err := fields.Err(); err != nil || isBegun {
+			yield(unit.JournalEntry{}, cmp.Or(err, io.ErrUnexpectedEOF))
 		}
 	}
 }
 
-// journalLine has the fields of a journal entry that journalctl prints as JSON.
-type journalLine struct {
-	Realtime   string      `json:"__REALTIME_TIMESTAMP"` // microseconds
-	Identifier journalText `json:"SYSLOG_IDENTIFIER"`
-	Comm       journalText `json:"_COMM"`
-	PID        string      `json:"_PID"`
-	Message    journalText `json:"MESSAGE"`
+// sizeLength is the number of bytes in the size of a binary field.
+const sizeLength = 8
+
+// splitFields is the [bufio.SplitFunc] for systemd's Journal Export Format. A field is "KEY=text\n", or "KEY\n" with a
+// size, that many bytes, and "\n". An empty line ends an entry.
+func splitFields(data []byte, atEOF bool) (advance int, field []byte, _ error) {
+	end := bytes.IndexByte(data, '\n')
+	if end > 0 && bytes.IndexByte(data[:end], '=') < 0 {
+		if strings.Trim(string(data[:end]), "ABCDEFGHIJKLMNOPQRSTUVWXYZ_0123456789") != "" {
+			return 0, nil, errors.New("journalctl has printed no entry, but " + strconv.Quote(string(data[:min(end, 80)])))
+		}
+		rest := data[end+1:]
+		if len(rest) > sizeLength && binary.LittleEndian.Uint64(rest) < uint64(len(rest)-sizeLength) {
+			end += 1 + sizeLength + int(binary.LittleEndian.Uint64(rest))
+		} else {
+			end = -1
+		}
+	}
+	switch {
+	case end >= 0:
+		return end + 1, data[:end], nil
+	case atEOF && len(data) > 0:
+		return 0, nil, io.ErrUnexpectedEOF
+	}
+	return 0, nil, nil
 }
 
-func (l *journalLine) entry(name string) unit.JournalEntry {
-	microseconds, _ := strconv.ParseInt(l.Realtime, 10, 64)
-	pid, _ := strconv.Atoi(l.PID)
-	e := unit.JournalEntry{Time: time.UnixMicro(microseconds), Unit: name, Identifier: string(l.Identifier), PID: pid, Message: string(l.Message)}
-	e.Identifier = cmp.Or(e.Identifier, string(l.Comm))
-	return e
-}
-
-// journalText is a field of a journal entry. journalctl prints a text that is not valid UTF-8 as a
-// list of bytes, and a repeated field as a list of texts.
-type journalText string
-
-// UnmarshalJSON implements [json.Unmarshaler].
-func (t *journalText) UnmarshalJSON(data []byte) error {
-	var text *string
-	if json.Unmarshal(data, &text) == nil {
-		if text != nil {
-			*t = journalText(*text)
-		}
-		return nil
+// cutField takes a result of splitFields apart.
+func cutField(field []byte) (key, value []byte) {
+	switch i := bytes.IndexAny(field, "=\n"); {
+	case i < 0:
+		return nil, nil
+	case field[i] == '=':
+		return field[:i], field[i+1:]
+	default:
+		return field[:i], field[i+1+sizeLength:]
 	}
-	var codes []uint16 // not []byte, which JSON encodes as base64
-	if json.Unmarshal(data, &codes) == nil {
-		raw := make([]byte, len(codes))
-		for i, c := range codes {
-			raw[i] = byte(c)
-		}
-		*t = journalText(raw)
-		return nil
-	}
-	var values []journalText
-	if err := json.Unmarshal(data, &values); err != nil || len(values) == 0 {
-		return err
-	}
-	*t = values[0]
-	return nil
 }

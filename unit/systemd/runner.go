@@ -13,7 +13,6 @@
 package systemd
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -32,7 +31,6 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
@@ -348,56 +346,6 @@ func (r *Runner) stop(ctx context.Context, name string, u *loaded) error {
 		return err
 	}
 	return r.setStart(name, u, nil)
-}
-
-// Journal implements [unit.Runner] with the program journalctl.
-func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	filter := "--unit="
-	if r.cfg.User {
-		filter = "--user-unit="
-	}
-	var until time.Time
-	if opts.Lines < 0 { // the first later entry may say that journald has dropped lines of the period
-		until = opts.Until
-		opts.Until = time.Time{}
-	}
-	argv := journalCommand(filter+name, opts)
-	return func(yield func(unit.JournalEntry, error) bool) {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		cmd := command.New(ctx, argv...)
-		var stderr bytes.Buffer
-		cmd.Stderr = &stderr
-		stdout, err := cmd.StdoutPipe()
-		if err == nil {
-			err = cmd.Start()
-		}
-		if err != nil {
-			yield(unit.JournalEntry{}, fmt.Errorf("read the journal of %s: %w", name, err))
-			return
-		}
-		for entry, failed := range ReadJournal(stdout, name) {
-			if err = failed; err != nil {
-				break
-			}
-			isLate := !until.IsZero() && entry.Time.After(until)
-			wantsMore := false
-			if !isLate || entry.Dropped() > 0 {
-				wantsMore = yield(entry, nil)
-			}
-			if isLate || !wantsMore {
-				cancel()
-				_ = cmd.Wait() // killed by cancel
-				return
-			}
-		}
-		if exit := cmd.Wait(); exit != nil {
-			err = fmt.Errorf("%w: %s", exit, bytes.TrimSpace(stderr.Bytes()))
-		}
-		if err != nil && ctx.Err() == nil {
-			yield(unit.JournalEntry{}, fmt.Errorf("read the journal of %s: %w", name, err))
-		}
-	}
 }
 
 // forEach runs the callback for each named unit that is loaded, and joins the errors.

@@ -22,7 +22,7 @@ func (c *journalCmd) printLocal(ctx context.Context, a *app, cause error) (failu
 	for _, name := range unitNames(c.Units) {
 		logs = append(logs, api.UnitLog{Unit: name, MachineID: api.ThisMachine})
 	}
-	for l, err := range api.MergeJournals(ctx, a.api, logs, c.options) {
+	for l, err := range api.LastLines(api.MergeJournals(ctx, a.api, logs, c.options), c.Lines, logs) {
 		if l.Log.MachineID = "local"; err != nil {
 			failure = a.fail("Error reading journal of %s: %v", l.Log.Unit, err)
 		} else {

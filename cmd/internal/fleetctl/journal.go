@@ -1,6 +1,7 @@
 package fleetctl
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -184,7 +186,7 @@ func (c *journalCmd) findEarlier(ctx context.Context, a *app, movable []api.Unit
 	return nil
 }
 
-// readOptions sets c.options. The machines send all lines that match, and print keeps the last ones.
+// readOptions sets c.options. The machines may send more lines than the user wants, and print keeps the last ones.
 func (c *journalCmd) readOptions(hasLines bool) (err error) {
 	o, now := &c.options, time.Now()
 	*o = unit.JournalOptions{Lines: c.Lines, Follow: c.Follow, Grep: c.Grep}
@@ -210,6 +212,9 @@ func (c *journalCmd) readOptions(hasLines bool) (err error) {
 	}
 	if !hasLines {
 		c.Lines = -1
+	}
+	if !c.Follow {
+		o.Last = max(c.Lines, 0)
 	}
 	return nil
 }
@@ -406,16 +411,24 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 	if c.options.Lines < 0 {
 		cut = slices.Concat(logs, c.earlier)
 	}
+	out := bufio.NewWriterSize(a.out, 64<<10)
+	names := map[string]string{}
 	for l, err := range api.LastLines(lines, c.Lines, cut) {
 		if err != nil {
 			unread[l.Log] = true
+			_ = out.Flush() // the last Flush returns the error again
 			noteUnread(ctx, a, l.Log, err)
 			continue
 		}
-		a.say("%s", c.format(l, a.nameColumn(ctx, l.Log.MachineID)))
+		if names[l.Log.MachineID] == "" {
+			names[l.Log.MachineID] = a.nameColumn(ctx, l.Log.MachineID)
+		}
+		if _, err := out.WriteString(terminal.Text(c.format(l, names[l.Log.MachineID])) + "\n"); err != nil {
+			return err
+		}
 	}
-	if ctx.Err() != nil {
-		return ctx.Err()
+	if err := cmp.Or(out.Flush(), ctx.Err()); err != nil {
+		return err
 	}
 	for _, l := range slices.Concat(logs, c.earlier) {
 		if dropped[l] > 0 && c.isSearch() {

@@ -5,11 +5,11 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"math"
 	"regexp"
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/logorder"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
@@ -114,7 +114,7 @@ func (f *logFormat) format(l api.LogLine, machine string) string {
 			label += " on " + machine
 		}
 		f.width = max(f.width, len(label))
-		prefix = fmt.Sprintf("%-*s  | ", f.width, label)
+		prefix = label + strings.Repeat(" ", f.width-len(label)) + "  | "
 	}
 	if f.Timestamps {
 		prefix += l.Entry.Time.UTC().Format("2006-01-02T15:04:05.000000000Z ")
@@ -128,49 +128,12 @@ type programLines struct {
 	containers map[string]bool // by name
 }
 
-// Journal counts only the lines that it yields. For that it reads ever more past lines, until it has enough.
+// Journal counts only the lines that it yields.
 func (p programLines) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	return func(yield func(unit.JournalEntry, error) bool) {
-		if opts.Lines <= 0 || opts.Follow {
-			for e, err := range p.JournalSource.Journal(ctx, machine, name, opts) {
-				isWanted := err != nil || p.isFromProgram(name, e)
-				if isWanted && !yield(e, err) {
-					return
-				}
-			}
-			return
-		}
-		last, err := p.lastLines(ctx, machine, name, opts)
-		for _, e := range last {
-			if !yield(e, nil) {
-				return
-			}
-		}
-		if err != nil {
-			yield(unit.JournalEntry{}, err)
-		}
-	}
-}
-
-func (p programLines) lastLines(ctx context.Context, machine, name string, opts unit.JournalOptions) ([]unit.JournalEntry, error) {
-	const aroundRun = 20 // lines about one start and one stop
-	wanted := min(opts.Lines, math.MaxInt32/8)
-	for opts.Lines = wanted + aroundRun; ; opts.Lines *= 4 {
-		var own []unit.JournalEntry
-		read := 0
-		for e, err := range p.JournalSource.Journal(ctx, machine, name, opts) {
-			if err != nil {
-				return nil, err
-			}
-			read++
-			if p.isFromProgram(name, e) {
-				own = append(own, e)
-			}
-		}
-		if len(own) >= wanted || read < opts.Lines {
-			return own[max(0, len(own)-wanted):], nil
-		}
-	}
+	isWanted := func(e unit.JournalEntry) bool { return p.isFromProgram(name, e) }
+	return logorder.Only(isWanted, opts, func(o unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+		return p.JournalSource.Journal(ctx, machine, name, o)
+	})
 }
 
 var (

@@ -15,6 +15,9 @@ func Text(s string) string { return escape(s, "\n\t") }
 func Cell(s string) string { return escape(s, "") }
 
 func escape(s, keep string) string {
+	if !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return s
+	}
 	var b strings.Builder
 	for s != "" {
 		r, size := utf8.DecodeRuneInString(s)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"os/exec"
 	"slices"
@@ -98,6 +99,8 @@ func TestTheSystemdRunner(t *testing.T) {
 			t.Errorf("Start after Unload: %v", err)
 		}
 	})
+
+	t.Run("searches the journal", func(t *testing.T) { searchJournal(ctx, t, r) })
 
 	t.Run("is as in the simulation", func(t *testing.T) { contract.Runner(t, r) })
 
@@ -302,4 +305,51 @@ func unload(ctx context.Context, t *testing.T, r unit.Runner, names ...string) {
 		time.Sleep(time.Millisecond)
 	}
 	t.Fatalf("not removed: %v", names)
+}
+
+// searchJournal holds the filters of journalctl against those of unit.JournalOptions.
+func searchJournal(ctx context.Context, t *testing.T, r *systemd.Runner) {
+	const name = "talk.service"
+	ok(t, os.WriteFile("/tmp/talk", []byte("Ärger 1\n\xff\x01 ärger 2\n"+strings.Repeat("x", 40_000)+" ärger 3\nquiet\nend\n"), 0o644))
+	ok(t, r.Load(ctx, unit.Unit{Name: name, File: parseUnit(t, "[Service]\nExecStart=/bin/sh -c 'seq 300; cat /tmp/talk; exec sleep 1000'\n")}))
+	ok(t, r.Start(ctx, name))
+	defer unload(ctx, t, r, name)
+	var all []unit.JournalEntry
+	for e, err := range r.Journal(ctx, name, unit.JournalOptions{Lines: -1, Follow: true}) {
+		ok(t, err)
+		all = append(all, e)
+		if e.Message == "end" {
+			break
+		}
+	}
+	collect := func(entries iter.Seq2[unit.JournalEntry, error]) (lines []unit.JournalEntry) {
+		for e, err := range entries {
+			ok(t, err)
+			lines = append(lines, e)
+		}
+		return lines
+	}
+	unfiltered := r.Journal(ctx, name, unit.JournalOptions{Lines: -1})
+	for _, c := range []struct {
+		unit.JournalOptions
+		atLeast int
+	}{
+		{unit.JournalOptions{Grep: "ärger"}, 3},
+		{unit.JournalOptions{Grep: "Ärger|^29.$"}, 11},
+		{unit.JournalOptions{Grep: "absent"}, 0},
+		{unit.JournalOptions{Grep: "absent", Last: 2}, 0},
+		{unit.JournalOptions{Grep: "1$", Last: 2}, 2},
+		{unit.JournalOptions{Since: all[100].Time, Until: all[200].Time}, 101},
+		{unit.JournalOptions{Since: all[100].Time, Until: all[200].Time, Last: 5}, 5},
+		{unit.JournalOptions{Since: all[100].Time, Until: all[200].Time, Last: 500}, 101},
+	} {
+		c.Lines = -1
+		want := collect(c.Filter(unfiltered))
+		if c.Last > 0 {
+			want = want[max(0, len(want)-c.Last):]
+		}
+		if got := collect(c.Filter(r.Journal(ctx, name, c.JournalOptions))); !slices.Equal(got, want) || len(got) < c.atLeast {
+			t.Errorf("%+v: got %d lines %.200v, want %d lines %.200v", c, len(got), got, len(want), want)
+		}
+	}
 }
