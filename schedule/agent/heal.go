@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/readiness"
@@ -78,7 +79,8 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) in
 		}
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
-	if !planned.Any(u.Unit, planned.Work.SuspendsHealing) {
+	isSecondCopy := u.Machine != r.machine.ID || twin.IsStandIn(u.Name)
+	if !planned.Any(u.Unit, func(w planned.Work) bool { return w.SuspendsHealing(isSecondCopy) }) {
 		r.treat(ctx, u, rec, v)
 	}
 	return h.heals

@@ -191,3 +191,35 @@ func TestALostAnswerOfTheStoreFailsNoRecoveryPoint(t *testing.T) {
 		}
 	})
 }
+
+func TestTheOldVersionIsHealedBesideItsStandIn(t *testing.T) {
+	simulateCase(t, 1, func(s *simulation) {
+		c := s.deployFlaw("web", "Root=500")
+		k := hit("power cut", "bystander", standIn, time.Second)
+		k.harm = func(s *simulation, _ blow) {
+			s.locked(func() {
+				m := s.machines[s.shopGroup().Machine]
+				m.set(m.units[webUnit], "failed", "failed", "exit-code")
+			})
+		}
+		s.play(round{c, []strike{k}})
+		s.want(s.running, "1")
+	})
+}
+
+func TestAWayBackDoesNotWaitForTheLoadOfTheFailedFile(t *testing.T) {
+	simulateCase(t, 1, func(s *simulation) {
+		k := hit("power cut", "source", releaseRolling, time.Second)
+		k.harm = func(s *simulation, b blow) {
+			for u, _ := s.cache.Unit(shopMigrate); u.Rollout.State == record.RolloutPending; u, _ = s.cache.Unit(shopMigrate) {
+				time.Sleep(time.Millisecond)
+			}
+			s.cutPower(b.machine)
+			for s.cache.History("shop").Present().Cause != record.ByFailure {
+				time.Sleep(time.Millisecond)
+			}
+			s.restorePower(b.machine)
+		}
+		s.play(round{s.deployGood(), []strike{k}})
+	})
+}

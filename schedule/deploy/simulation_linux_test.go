@@ -197,6 +197,11 @@ func (s *simulation) tellStory() {
 			}
 		}
 		slices.SortStableFunc(lines, func(a, b string) int { return strings.Compare(a[:len(storyTime)], b[:len(storyTime)]) })
+		for _, u := range s.cache.Overview().Units {
+			if u.RollingOut() {
+				lines = append(lines, fmt.Sprintf("in the end, %s %s; its rollout is %s: %s", u.Name, u.Verdict, u.Rollout.State, u.Rollout.Message))
+			}
+		}
 		s.Logf("%s\n%s", s.story[0], strings.Join(lines, "\n"))
 	})
 }

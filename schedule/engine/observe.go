@@ -33,14 +33,16 @@ func (r *rollouts) verdict(name string) record.Verdict {
 	return r.layout.Judge(name, r.cache.States(name))[0]
 }
 
-// isGathered reports whether the units of a group are loaded on one machine, as far as they can be.
+// isGathered reports whether the units of a group are loaded on one machine, as far as they can be. A machine need
+// not load a file that a rollout is about to replace: that file may get no recovery point any more.
 func (r *rollouts) isGathered(u record.Unit) bool {
 	group := r.layout.Group(u.Name)
 	return !u.Stored.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		_, isLoaded := r.states(other)[other.Machine]
 		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)
-		return mustMove || !isLoaded && r.verdict(name).Kind == record.Starting
+		isOutdated := other.Machine != "" && other.RollingOut() && other.Rollout.State == record.RolloutPending
+		return mustMove || !isLoaded && !isOutdated && r.verdict(name).Kind == record.Starting
 	}))
 }
 

@@ -390,7 +390,7 @@ func hasRolloutMove(u record.Unit) bool { return u.Move != nil && awaitsMove(u, 
 // isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
 func (r *rollouts) isRestarting(u record.Unit) bool {
 	isDown := func(v record.Verdict) bool { return !trial.Works(v) }
-	return planned.Any(u, planned.Work.Occupies) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
+	return planned.Any(u, planned.Work.Interrupts) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
 }
 
 // backendsOnTrial returns the backends of a site that have answered before. If units of the trial serve the

@@ -13,7 +13,7 @@ import (
 //	              Occupies   SuspendsHealing   HoldsRequests   ExcusesProblem
 //	pending
 //	preparing     yes
-//	overlapping   yes        yes
+//	overlapping   yes        the second copy
 //	stopped       yes                          yes             yes
 //	onTrial       yes        yes               yes             yes
 //	restoring     yes        yes               yes             only a start
@@ -97,14 +97,17 @@ func Any(u record.Unit, question func(Work) bool) bool {
 func (w Work) Occupies() bool { return w.stage >= preparing && w.stage <= restoring }
 
 // SuspendsHealing reports whether the agent must leave a failing unit alone, because the engine judges it.
-func (w Work) SuspendsHealing() bool {
-	return w.stage == overlapping || w.stage == onTrial || w.stage == restoring
+func (w Work) SuspendsHealing(isSecondCopy bool) bool {
+	return w.stage == overlapping && isSecondCopy || w.stage == onTrial || w.stage == restoring
 }
+
+// Interrupts reports whether the work may be the reason why its units are down.
+func (w Work) Interrupts() bool { return w.stage >= stopped && w.stage <= restoring }
 
 // HoldsRequests reports whether the proxy lets requests wait for a unit: it has worked before, and the work has it down.
 func (w Work) HoldsRequests(unit string) bool {
 	switch {
-	case w.stage < stopped || w.stage > restoring:
+	case !w.Interrupts():
 		return false
 	case w.Cause == record.MoveFailover: // the units went down with their machine
 		return false

@@ -25,7 +25,9 @@ func answers(u record.Unit) string {
 		}
 	}
 	ask("occupies", planned.Any(u, planned.Work.Occupies))
-	ask("suspends-healing", planned.Any(u, planned.Work.SuspendsHealing))
+	isLeftAlone := planned.Any(u, func(w planned.Work) bool { return w.SuspendsHealing(false) })
+	ask("suspends-healing", isLeftAlone)
+	ask("heals-only-the-first-copy", !isLeftAlone && planned.Any(u, func(w planned.Work) bool { return w.SuspendsHealing(true) }))
 	ask("holds-web", planned.Any(u, func(w planned.Work) bool { return w.HoldsRequests("web") }))
 	ask("holds-db", planned.Any(u, func(w planned.Work) bool { return w.HoldsRequests("db") }))
 	w, exists := planned.Excusing(u, now)
@@ -54,7 +56,7 @@ func TestWhatAMoveMeansInEachPhase(t *testing.T) {
 		for phase, want := range map[record.MovePhase]string{
 			record.MovePending:     "",
 			record.MovePreparing:   "occupies",
-			record.MoveOverlapping: "occupies suspends-healing",
+			record.MoveOverlapping: "occupies heals-only-the-first-copy",
 			record.MoveStopping:    "occupies " + whileJudged,
 			record.MoveCopying:     "occupies " + whileJudged,
 			record.MoveStarting:    "occupies suspends-healing " + whileJudged,
