@@ -21,8 +21,18 @@ type startedBackup struct {
 // The error names each backup that has failed. If backups are off, it is an [*Error] with code 409. If the server is
 // too old, it matches [errors.ErrUnsupported].
 func (c *Client) BackupNow(ctx context.Context, report func(step string)) error {
+	return c.backUp(ctx, true, report)
+}
+
+// BackupChanges is like [Client.BackupNow], but saves only the volumes that have changed, and makes only the tests
+// that are due.
+func (c *Client) BackupChanges(ctx context.Context, report func(step string)) error {
+	return c.backUp(ctx, false, report)
+}
+
+func (c *Client) backUp(ctx context.Context, withTests bool, report func(step string)) error {
 	var started startedBackup
-	err := c.do(ctx, http.MethodPost, "backup", nil, nil, &started)
+	err := c.do(ctx, http.MethodPost, "backup", url.Values{"test": {strconv.FormatBool(withTests)}}, nil, &started)
 	if isUnknownRoute(err) {
 		return fmt.Errorf("the server is too old to start a backup; upgrade it, or run \"strake backup --now\" there: %w", errors.ErrUnsupported)
 	}
@@ -31,11 +41,11 @@ func (c *Client) BackupNow(ctx context.Context, report func(step string)) error 
 	}
 	query := url.Values{"round": {strconv.Itoa(started.Round)}}
 	read := func() (backupround.Progress, error) { return get[backupround.Progress](ctx, c, "backup", query) }
-	return backupround.Wait(ctx, read, report)
+	return backupround.Wait(ctx, withTests, read, report)
 }
 
 func (s *Server) startBackup(w http.ResponseWriter, r *http.Request, _ string) error {
-	round, err := backupround.Start(r.Context(), s.reg)
+	round, err := backupround.Start(r.Context(), s.reg, r.URL.Query().Get("test") != "false")
 	return send(w, startedBackup{round}, s.record(r, err, "", "asked for a backup"))
 }
 

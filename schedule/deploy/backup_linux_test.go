@@ -65,6 +65,34 @@ func TestBackupNowSavesEarlierWritesOrSaysWhyNot(t *testing.T) {
 	})
 }
 
+func TestBackupChangesSavesOnlyChangedDataAndPutsOffNoTest(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.enableBackups()
+		p.ok(p.backUp())
+		p.locked(func() { p.garbles = true }) // each test would fail
+		time.Sleep(time.Minute)
+		var written int
+		p.locked(func() {
+			p.isIdle = true
+			written = len(p.rows["rows"])
+		})
+		p.ok(p.client.BackupChanges(p.limited(), nil))
+		saved := p.savedRows()
+		p.want(slices.Max(saved), fmt.Sprint(written))
+
+		p.ok(p.client.BackupChanges(p.limited(), nil))
+		p.want(len(p.savedRows()), fmt.Sprint(len(saved)))
+
+		// The machines see only the second of two rounds.
+		p.changeRepository(func(r *record.Repository) {
+			r.Round += 2
+			r.UntestedRounds = 1
+		})
+		p.want(p.client.BackupChanges(p.limited(), nil), `volume \S+: on m2: the restored files differ from the original`)
+	})
+}
+
 // lastBackup returns the last backup of the group.
 func (p *pools) lastBackup() (last savedBackup) {
 	p.locked(func() {

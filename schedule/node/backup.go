@@ -154,7 +154,7 @@ func (c *Client) BackupNow(ctx context.Context) error {
 		return err
 	}
 	read := func() (backupround.Progress, error) { return backupround.Read(ctx, c.registry, round) }
-	return backupround.Wait(ctx, read, c.cfg.Progress)
+	return backupround.Wait(ctx, true, read, c.cfg.Progress)
 }
 
 // startRound spares the cluster a second round while the one from this client's EnableBackups runs.
@@ -166,7 +166,7 @@ func (c *Client) startRound(ctx context.Context) (round int, _ error) {
 			return r.Round, err
 		}
 	}
-	round, err := backupround.Start(ctx, c.registry)
+	round, err := backupround.Start(ctx, c.registry, true)
 	return round, c.record(ctx, err, "asked for a backup")
 }
 

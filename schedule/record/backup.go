@@ -41,9 +41,10 @@ type Repository struct {
 	Address string `json:"address,omitempty"` // without a password
 	// Paused is true if the cluster only reads it.
 	Paused bool `json:"paused,omitempty"`
-	// Round grows when a user asks for backups and their tests at once.
-	Round int    `json:"round,omitempty"`
-	Store Backup `json:"store,omitzero"`
+	// Round grows when a user asks for backups at once. UntestedRounds counts the last ones that ask for no tests.
+	Round          int    `json:"round,omitempty"`
+	UntestedRounds int    `json:"untestedRounds,omitempty"`
+	Store          Backup `json:"store,omitzero"`
 	// StoreVersion identifies the content of the store after its last backup.
 	StoreVersion string `json:"storeVersion,omitempty"`
 	// AppendOnly is true if the cluster deletes no backups. ThinError is why the last thinning has failed, or "".

@@ -59,7 +59,7 @@ type cli struct {
 	Unload  unloadCmd  `cmd:"" group:"units" help:"Stop units and remove them from their machines."`
 
 	Volume volumeCmd `cmd:"" group:"data" help:"List, move and restore the data of units."`
-	Backup backupCmd `cmd:"" group:"data" help:"Back up the store and the volumes now, and test the restore."`
+	Backup backupCmd `cmd:"" group:"data" help:"Back up the store and the changed volumes now."`
 
 	ListMachines listMachinesCmd `cmd:"" group:"machines" help:"List the machines of the cluster."`
 	Drain        drainCmd        `cmd:"" group:"machines" help:"Move all units of machines to other machines."`

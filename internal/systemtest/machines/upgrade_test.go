@@ -190,7 +190,7 @@ $ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wi
 $ strake backup --to /mnt/backup/restic
 $ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && ! fleetctl backup
 # Only the volumes outside the pool have no backup yet.
-^Saving and testing .*\n(volume rows\d: a backup outside the pool needs cluster level 7.*\n){3}\z
+^Saving .*\n(volume rows\d: a backup outside the pool needs cluster level 7.*\n){3}\z
 $ fleetctl volume move systemd-pages m2 && fleetctl exec wiki -- sh -c 'echo three >>/pages/page'
 $ eventually `+allCopied+`
 $ strake upgrade /root/strake --only m1 && cmp strake /usr/bin/strake && new/strake upgrade

@@ -1,7 +1,7 @@
 // Package backupround asks a cluster for backups at once, and waits for them.
 //
 //  1. Start raises record.Repository.Round.
-//  2. The machines save and test the store and each volume, and note that number with each result.
+//  2. The machines save the store and each volume, test them if that is asked or due, and note that number with each result.
 //  3. Wait reads the Progress until all results are there.
 package backupround
 
@@ -23,7 +23,8 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-const pollInterval = time.Second / 2
+// The pause of Wait is a twentieth of the time so far, within these bounds.
+const minPause, maxPause = 50 * time.Millisecond, time.Second / 2
 
 // ErrOff means that the cluster has no repository, or only reads it.
 var ErrOff = errors.New("the cluster makes no backups, see: strake backup --help")
@@ -37,11 +38,15 @@ type Progress struct {
 }
 
 // Start begins a round, and returns its number.
-func Start(ctx context.Context, reg *recordstore.Registry) (round int, _ error) {
+func Start(ctx context.Context, reg *recordstore.Registry, withTests bool) (round int, _ error) {
 	var asked record.Repository
 	err := reg.UpdateRepository(ctx, func(r *record.Repository) {
 		if r.IsOn() {
 			r.Round++
+			r.UntestedRounds++
+		}
+		if withTests {
+			r.UntestedRounds = 0
 		}
 		asked = *r
 	})
@@ -114,7 +119,11 @@ func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l 
 }
 
 // Wait returns the failures of a round when it has ended. It reports each change of the waiting subjects.
-func Wait(ctx context.Context, read func() (Progress, error), report func(step string)) error {
+func Wait(ctx context.Context, withTests bool, read func() (Progress, error), report func(step string)) error {
+	begin, verb := time.Now(), "Saving "
+	if withTests {
+		verb = "Saving and testing "
+	}
 	for shown := ""; ; {
 		p, err := read()
 		if err != nil {
@@ -123,12 +132,12 @@ func Wait(ctx context.Context, read func() (Progress, error), report func(step s
 		if len(p.Waiting) == 0 {
 			return p.err()
 		}
-		step := "Saving and testing " + strings.Join(p.Waiting, ", ")
+		step := verb + strings.Join(p.Waiting, ", ")
 		if step != shown && report != nil {
 			report(step)
 		}
 		shown = step
-		if err := wait.Sleep(ctx, pollInterval); err != nil {
+		if err := wait.Sleep(ctx, min(max(time.Since(begin)/20, minPause), maxPause)); err != nil {
 			return err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -115,10 +116,10 @@ type attempt struct {
 func (k *Keeper) backups() job { return (&saver{Keeper: k}).step }
 
 func (s *saver) step(ctx context.Context, g record.VolumeGroup) error {
-	round := s.cache.Load().Repository().Round
+	asked := s.cache.Load().Repository()
 	hasChanged := !g.Backup.Lacks.IsZero()
 	mayBeStale := !s.hasSaved && g.Backup.Time.After(g.Backup.Tested)
-	isDue, withTest := s.plan(g.Backup, round, hasChanged || mayBeStale, s.last)
+	isDue, withTest := s.plan(g.Backup, asked, hasChanged || mayBeStale, s.last)
 
 	// The source may have the files that this copy cannot read, and the comparison finds that out.
 	hasBadCopy := g.Machine != s.self && g.Backup.Unreadable != ""
@@ -130,7 +131,11 @@ func (s *saver) step(ctx context.Context, g record.VolumeGroup) error {
 	if !isDue || awaitsSnapshot {
 		return nil
 	}
-	isTest, err := s.backUp(ctx, g, withTest)
+	var known string // a snapshot that needs no further backup
+	if b := g.Backup; !withTest && !mayBeStale && b.Error+b.Unreadable == "" && epoch.IsFrom(b.Snapshot, b.Data) && !hasChanged {
+		known = b.Snapshot
+	}
+	isTest, err := s.backUp(ctx, g, withTest, known)
 	s.hasSaved = err == nil || isTest
 	if err != nil {
 		s.base = base{}
@@ -138,24 +143,24 @@ func (s *saver) step(ctx context.Context, g record.VolumeGroup) error {
 	if errors.Is(err, errHandedOver) {
 		return nil
 	}
-	o := s.conclude(&s.last, round, isTest, err)
+	o := s.conclude(&s.last, asked.Round, isTest, err)
 	return errors.Join(err, s.update(ctx, g, func(g *record.VolumeGroup) { transition.Concluded(&g.Backup, o) }))
 }
 
 // plan reports whether a backup is due, and whether its test is.
-func (k *Keeper) plan(b record.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
+func (k *Keeper) plan(b record.Backup, asked record.Repository, hasChanged bool, last attempt) (isDue, withTest bool) {
 	now := k.Registry.Now()
 	isPast := func(t time.Time, d time.Duration) bool { return now.Sub(t) > d-k.Interval/2 || t.Sub(now) > d } // a clock may have jumped
 	switch {
-	case b.Round < round:
+	case b.Round < asked.Round-asked.UntestedRounds:
 		withTest = true
 	case b.TestError != "":
 		withTest = isPast(b.TestFailed, testPause(b.TestFailures))
 	default:
 		withTest = isPast(b.Tested, testInterval)
 	}
-	isDue = withTest || b.Error != "" || hasChanged && isPast(b.Time, backupInterval)
-	mayTry := round > last.round || isPast(last.failed, retryIntervals*k.Interval)
+	isDue = withTest || b.Round < asked.Round || b.Error != "" || hasChanged && isPast(b.Time, backupInterval)
+	mayTry := asked.Round > last.round || isPast(last.failed, retryIntervals*k.Interval)
 	return isDue && mayTry, withTest
 }
 
@@ -228,8 +233,8 @@ type backupRun struct {
 	snapshot subvolume // its origin
 }
 
-// backUp reports whether it has come as far as the test.
-func (s *saver) backUp(ctx context.Context, g record.VolumeGroup, withTest bool) (isTest bool, err error) {
+// backUp reports whether it has come as far as the test. It saves nothing if the data is still the known snapshot.
+func (s *saver) backUp(ctx context.Context, g record.VolumeGroup, withTest bool, known string) (isTest bool, err error) {
 	r := &backupRun{saver: s, g: g}
 	r.repository, r.record, err = s.repository(ctx)
 	if err != nil {
@@ -242,7 +247,7 @@ func (s *saver) backUp(ctx context.Context, g record.VolumeGroup, withTest bool)
 	save := func(name string) error {
 		r.clone = name
 		return holding(ctx, s.turn, func() (err error) {
-			if err := r.makeClone(ctx); err != nil {
+			if err := r.makeClone(ctx); err != nil || r.snapshot.name == known {
 				return err
 			}
 			if withTest { // the other machines would delete the snapshot during a long backup

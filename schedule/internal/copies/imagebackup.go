@@ -36,9 +36,21 @@ func (s *storeSaver) imagesToSave(ctx context.Context) (_ []recordstore.KeptImag
 	return slices.DeleteFunc(slices.Clone(kept), func(k recordstore.KeptImage) bool { return !k.Image.IsOwn() }), true, err
 }
 
+// savedImages has the images that the last backup of the store names, and that the repository has. No thinning deletes
+// them, so the next backup needs no list.
+type savedImages struct {
+	backup time.Time // as in the record
+	ids    map[string]bool
+}
+
 // saveImages saves all images that it can. A spare image that no machine has is no failure: a full disk may have given it up.
 func (s *storeSaver) saveImages(ctx context.Context, repository Repository, history string, images []recordstore.KeptImage) (failures error) {
-	if len(images) == 0 {
+	known := s.saved.ids
+	s.saved.ids = map[string]bool{}
+	for _, image := range images {
+		s.saved.ids[image.ID] = known[image.ID]
+	}
+	if !slices.ContainsFunc(images, func(image recordstore.KeptImage) bool { return !known[image.ID] }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeLimit)
@@ -49,6 +61,7 @@ func (s *storeSaver) saveImages(ctx context.Context, repository Repository, hist
 	}
 	spares := sync.OnceValues(func() ([]recordstore.KeptImage, error) { return s.Registry.SpareImages(ctx, &s.images, s.self) })
 	for _, image := range images {
+		s.saved.ids[image.ID] = saved[image.ID] != ""
 		if saved[image.ID] != "" {
 			continue
 		}
@@ -56,6 +69,7 @@ func (s *storeSaver) saveImages(ctx context.Context, repository Repository, hist
 			_, err := repository.Save(ctx, dir, restic.SaveOptions{History: history, Time: s.Registry.Now(), Tags: restic.ImageTags(image.ID)})
 			return err
 		})
+		s.saved.ids[image.ID] = err == nil
 		if errors.Is(err, imagearchive.ErrNoSource) {
 			spare, _ := spares() // after an error, each image counts as needed
 			if slices.ContainsFunc(spare, func(k recordstore.KeptImage) bool { return k.ID == image.ID }) {

@@ -128,7 +128,7 @@ func (s *imageShelf) deploy() string {
 
 // backUp makes a round with its test, and returns what a user reads about it.
 func (s *imageShelf) backUp() string {
-	round, err := backupround.Start(s.Context(), s.reg)
+	round, err := backupround.Start(s.Context(), s.reg, true)
 	s.ok(err)
 	_ = s.saver.step(s.Context(), record.VolumeGroup{}) // the record has the result
 	p, err := backupround.Read(s.Context(), s.reg, round)

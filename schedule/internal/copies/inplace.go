@@ -88,19 +88,19 @@ func (s *placeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		return err
 	}
 	cache := s.cache.Load()
-	round := cache.Repository().Round
+	asked := cache.Repository()
 	coverage, set := cache.InPlace(s.volume, s.self)
 	if coverage == layout.CoverageUndecided {
-		return s.measure(ctx, set[0], round)
+		return s.measure(ctx, set[0], asked.Round)
 	}
 	if coverage != layout.CoveredInPlace || set[0].Name != s.volume || isReplaced(set, cache.Moves()) {
 		return nil
 	}
-	if isDue, _ := s.planSet(set, round); !isDue {
+	if isDue, _ := s.planSet(set, asked); !isDue {
 		return nil
 	}
 	set, err := s.reread(ctx, set) // the cache may have only a part of the last result
-	isDue, withTest := s.planSet(set, round)
+	isDue, withTest := s.planSet(set, asked)
 	if err != nil || !isDue {
 		return err
 	}
@@ -109,7 +109,7 @@ func (s *placeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		return ctx.Err()
 	}
 	s.looked = time.Now()
-	o := s.conclude(&s.last, round, isTest, err)
+	o := s.conclude(&s.last, asked.Round, isTest, err)
 	return errors.Join(err, s.note(ctx, set, func(b *record.InPlaceBackup) { transition.ConcludedInPlace(b, o) }))
 }
 
@@ -131,15 +131,15 @@ func (s *placeSaver) reread(ctx context.Context, set []record.Volume) ([]record.
 }
 
 // planSet is plan for the volume that is furthest behind.
-func (s *placeSaver) planSet(set []record.Volume, round int) (isDue, withTest bool) {
+func (s *placeSaver) planSet(set []record.Volume, asked record.Repository) (isDue, withTest bool) {
 	b := slices.MinFunc(set, func(a, b record.Volume) int {
 		return cmp.Or(cmp.Compare(a.Backup.Round, b.Backup.Round), a.Backup.Tested.Compare(b.Backup.Tested))
 	}).Backup
 	rest := time.Since(s.looked)
-	if b.Round >= round && b.Cause == backupfault.Changing && rest < changingPause {
+	if b.Round >= asked.Round && b.Cause == backupfault.Changing && rest < changingPause {
 		return false, false
 	}
-	isDue, withTest = s.plan(b.Backup, round, rest >= backupInterval-s.Interval/2, s.last)
+	isDue, withTest = s.plan(b.Backup, asked, rest >= backupInterval-s.Interval/2, s.last)
 	if b.ID == "" && b.Error == "" { // the first files do not wait for their hour
 		isDue = isDue || rest >= retryIntervals*s.Interval
 	}

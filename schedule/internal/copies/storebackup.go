@@ -54,6 +54,7 @@ type storeSaver struct {
 	images    recordstore.ImageCache
 	last      attempt
 	unchanged time.Time // of the last look that found no change
+	saved     savedImages
 }
 
 func (k *Keeper) storeBackups(store Store) job { return (&storeSaver{Keeper: k, store: store}).step }
@@ -74,13 +75,13 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 	if state.Cause == backupfault.NoImage { // each try adds a backup of the store, so it waits for its hour
 		state.Error = ""
 	}
-	isDue, withTest := s.plan(state, r.Round, time.Since(s.unchanged) >= retryIntervals*s.Interval, s.last)
+	isDue, withTest := s.plan(state, r, time.Since(s.unchanged) >= retryIntervals*s.Interval, s.last)
 	if !isDue || !r.IsOn() || !s.isInCharge() {
 		return nil
 	}
 	begin := s.Registry.Now()
 	index, revision, err := s.store.Version(ctx)
-	isNeedless := !withTest && r.Store.Error == "" && r.StoreVersion == fmt.Sprint(index, revision)
+	isNeedless := !withTest && r.Store.Round >= r.Round && r.Store.Error == "" && r.StoreVersion == fmt.Sprint(index, revision)
 	if err != nil || isNeedless {
 		s.unchanged = time.Now()
 		return err
@@ -101,8 +102,13 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		})
 	}
 
+	if withTest || !s.saved.backup.Equal(r.Store.Time) {
+		s.saved = savedImages{}
+	}
 	b, err := s.save(ctx)
+	s.saved.backup = begin
 	if err != nil {
+		s.saved = savedImages{}
 		o := s.conclude(&s.last, r.Round, false, err)
 		return errors.Join(err, write(false, func(now *record.Repository) {
 			transition.Concluded(&now.Store, o)

@@ -95,20 +95,16 @@ type SaveOptions struct {
 // these files, which puts their names into the repository. If Save is interrupted between the two, Restore still
 // notices the gap by the number of files.
 func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapshot, error) {
-	if err := r.Reach(ctx); err != nil {
+	s, err := r.next(ctx, o)
+	if err != nil {
 		return Snapshot{}, err
 	}
-	dir, err := filepath.Abs(dir)
-	if err != nil {
+	if dir, err = filepath.Abs(dir); err != nil {
 		return Snapshot{}, err
 	}
 	files, size, err := measureWith(ctx, dir, o.Mounts)
 	if err != nil {
 		return Snapshot{}, err
-	}
-	s := o.unnumbered() // a list that fails must not keep the data from being saved
-	if all, err := r.list(ctx, listLimit); err == nil {
-		s = o.Next(all)
 	}
 	s.Tags = append(s.Tags, fmt.Sprint(filesTag, files), fmt.Sprint(bytesTag, size), fmt.Sprint(savedTag, time.Now().UnixMilli()))
 	r.wrapper = bindCommand(dir, o.Mounts)
@@ -132,6 +128,25 @@ func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapsh
 		return Snapshot{}, err
 	}
 	return second, nil
+}
+
+// quickList is the time after which a list may hang on a repository that is out of reach.
+const quickList = 10 * time.Second
+
+// next describes a new backup, or fails like Reach. Each run of restic takes half a second for its key, so a quick list
+// stands in for Reach.
+func (r Repository) next(ctx context.Context, o SaveOptions) (Snapshot, error) {
+	all, err := r.list(ctx, quickList)
+	if err != nil {
+		if err := r.Reach(ctx); err != nil {
+			return Snapshot{}, err
+		}
+		all, err = r.list(ctx, listLimit)
+	}
+	if err != nil { // a list that fails must not keep the data from being saved
+		return o.unnumbered(), nil
+	}
+	return o.Next(all), nil
 }
 
 // backUp runs restic once. The result has an ID if the repository has the backup, also beside an error.
