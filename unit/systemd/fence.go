@@ -5,6 +5,7 @@ package systemd
 import (
 	"context"
 	_ "embed"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -20,16 +21,27 @@ import (
 
 // This file implements unit.Fencer. The deadline of a unit is in a file, on the clock of /proc/uptime: that
 // clock never jumps, and goes on in a suspend. Both sides read the file, because in an LXC guest it differs from
-// CLOCK_BOOTTIME. The guard is a shell loop, so it needs nothing of this program:
+// CLOCK_BOOTTIME. Two shell loops keep the deadline, so it needs nothing of this program, and either one is enough.
+// The guard of the unit sleeps until the deadline. One check for all guards looks each second, because a sleep
+// misses a suspend and an earlier deadline.
 //
-//	deadline - 1 s   the guard ends at its last look before the deadline; systemd begins to stop the unit
+//	deadline - 1 s   the guard ends, or the check kills it; systemd begins to stop the unit
 //	2 s after that   the guard's ExecStopPost= kills all that is left of the unit
-//	deadline + 2 s   the watchdog ends a guard that hangs; from now on, ExecStopPost= kills at once
+//	deadline + 2 s   from now on, ExecStopPost= kills at once
 
-//go:embed guard.service
-var guardText string
+var (
+	//go:embed guard.service
+	guardText string
+	//go:embed guards.service
+	checkText string
+)
 
-const guardTemplate = "strake-lease@.service"
+const (
+	guardTemplate = "strake-lease@.service"
+	checkService  = "strake-leases.service"
+	// leftFunction sets $left to the hundredths of a second until the deadline in a file. It fails in the last second.
+	leftFunction = `left() { read end <"$$1" && read now idle </proc/uptime && left=$$((end - $${now%%.*}$${now#*.})) && [ $$left -gt 100 ]; }`
+)
 
 var _ unit.Fencer = (*Runner)(nil)
 
@@ -140,19 +152,19 @@ func (r *Runner) installGuard(ctx context.Context) error {
 		return err
 	}
 	quoted := strings.NewReplacer("%", "%%", "$", "$$", `\`, `\\`, `"`, `\"`, "\n", `\n`).Replace(dir)
-	text := strings.NewReplacer("@DIR@", quoted, "@SYSTEMCTL@", systemctl).Replace(guardText)
-	path := filepath.Join(dir, guardTemplate)
-	if old, _ := os.ReadFile(path); string(old) == text {
+	fill := strings.NewReplacer("@DIR@", quoted, "@SYSTEMCTL@", systemctl, "@LEFT@", leftFunction).Replace
+	guard, check := filepath.Join(dir, guardTemplate), filepath.Join(dir, checkService)
+	if old, _ := os.ReadFile(guard); string(old) == fill(guardText) {
 		return nil
 	}
-	if err = writeFile(path, text); err == nil {
-		_, err = r.connection().LinkUnitFilesContext(ctx, []string{path}, true, true)
+	if err = errors.Join(writeFile(check, fill(checkText)), writeFile(guard, fill(guardText))); err == nil {
+		_, err = r.connection().LinkUnitFilesContext(ctx, []string{check, guard}, true, true)
 	}
 	if err == nil {
 		err = r.connection().ReloadContext(ctx)
 	}
 	if err != nil {
-		_ = os.Remove(path) // the next call tries again
+		_ = os.Remove(guard) // the next call tries again
 	}
 	return err
 }

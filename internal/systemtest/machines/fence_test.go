@@ -42,7 +42,7 @@ func TestAGuardGoesByItsDeadlineAlone(t *testing.T) {
 	// The program sleep of the guards leaves a mark when a unit gets its two seconds.
 	leases := filepath.Join(systemd.DefaultDir, ".leases")
 	shell(`mount --bind /run/uptime /proc/uptime; mkdir -p /opt/spy /run/systemd/system/strake-lease@.service.d ` + leases + `
-		printf '#!/bin/sh\n[ $1 = 1 ] || touch /run/grace-$GUARDED\nexec /bin/sleep $1\n' >/opt/spy/sleep; chmod +x /opt/spy/sleep
+		printf '#!/bin/sh\n[ $1 != 2 ] || touch /run/grace-$GUARDED\nexec /bin/sleep $1\n' >/opt/spy/sleep; chmod +x /opt/spy/sleep
 		printf '[Service]\nEnvironment=PATH=/opt/spy:/usr/bin GUARDED=%%i\n' >/run/systemd/system/strake-lease@.service.d/spy.conf`)
 	r, err := systemd.Open(ctx, systemd.Config{})
 	ok(t, err)

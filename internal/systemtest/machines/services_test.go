@@ -369,7 +369,14 @@ $ eventually strake status
 ^Cluster level: [3-9]
 $ fleetctl apply app && systemctl daemon-reexec && sleep 3 && `+processes+`
 ^2$`)
-	// The guard of the container hangs, too.
+	run(t, m, "systemctl kill -s STOP strake-leases && systemctl kill --kill-whom=main -s STOP strake")
+	transcript(t, m, `
+$ sleep 20; `+processes+`; ! systemctl start one
+^0$
+$ systemctl kill -s CONT strake-leases; systemctl kill --kill-whom=main -s CONT strake
+$ eventually strake status && `+processes+`
+^2$`)
+	// Now the guard of the container hangs, instead of the check of all guards.
 	run(t, m, "systemctl kill --kill-whom=main -s STOP strake && sleep 11 && systemctl kill --kill-whom=main -s STOP strake-lease@one.container.service")
 	transcript(t, m, `
 $ sleep 9; `+processes+`; ! systemctl start one
