@@ -147,7 +147,6 @@ func (c *config) addSite(s Site, problems siteProblems) {
 	merged.Name = s.Name
 	merged.Path = s.Path
 	merged.Redirect = cmp.Or(merged.Redirect, strings.ToLower(s.Redirect))
-	merged.Local = append(merged.Local, s.Local...)
 	for _, b := range s.Backends {
 		addr := b.Addr().Unmap()
 		if !addr.IsValid() || addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "" || b.Port() == 0 {
@@ -250,6 +249,9 @@ func (c config) Connect(frontend string) string {
 	return fmt.Sprintf("unix@%s/%s.sock", c.Chroot(), frontend)
 }
 
+// SilenceLimit returns the time after which a shared connection ends whose other machine does not answer.
+func (c config) SilenceLimit() time.Duration { return 8 * c.ConnectTimeout }
+
 func (c config) Chroot() string       { return filepath.Join(c.Dir, chrootDir) }
 func (c config) SitesFile() string    { return filepath.Join(c.Files, sitesFile) }
 func (c config) BehindFile() string   { return filepath.Join(c.Files, behindFile) }
@@ -278,13 +280,11 @@ func (s site) Sections() []section {
 	return []section{{s, ""}, {s, reusePrefix}, {s, streamPrefix}}
 }
 
-// Reuses reports whether the section keeps idle connections to a backend.
-func (s section) Reuses(backend netip.AddrPort) bool {
-	return s.Prefix == reusePrefix && slices.Contains(s.Local, backend)
-}
+// Reuses reports whether the section keeps idle connections.
+func (s section) Reuses() bool { return s.Prefix == reusePrefix }
 
-// KeepsAlive reports whether the section keeps idle connections to some backend.
-func (s section) KeepsAlive() bool { return slices.ContainsFunc(s.Backends, s.Reuses) }
+// Turn returns the variable with the backend whose turn it is.
+func (s site) Turn() string { return "proc.turn_" + hash([]byte(s.Backend())) }
 
 // Backend returns the name of the site's section. Such a name has no "*" and no "/".
 func (s site) Backend() string {

@@ -23,6 +23,8 @@ func FuzzConfig(f *testing.F) {
 		`|[a-z0-9*][a-z0-9.-]*/([\w.-]+/)* ` + backendName +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter 500ms fall 2 rise 1` +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ track ` + backendName + `/[0-9a-f:.]+` +
+		`|  http-request set-var\(proc\.turn_\w+\) var\(proc\.turn_\w+,0\),add\(1\),mod\(\d+\)` +
+		`|  use-server [0-9a-f:.]+ if \{ var\(proc\.turn_\w+\) -m int \d+ \}` +
 		`|  server unchecked:[0-9a-f:.]+ [][0-9a-f:.]+ backup` +
 		`|  http-request track-sc0 base32\+src table ` + backendName +
 		`|  http-request redirect prefix https://[a-z0-9.-]+ code 308` +

@@ -256,43 +256,6 @@ func TestHAProxyWithoutLuaServesAndSaysThatItCannotHold(t *testing.T) {
 	check(t, want(m.Status().Held == nil, "got %+v, want no held site", m.Status()))
 }
 
-func TestOnlyGETsToALocalBackendShareConnections(t *testing.T) {
-	t.Parallel()
-	port := func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RemoteAddr) }
-	local, remote, quiet := newBackend(t, port).addr, newBackend(t, port).addr, says(t, "local").addr
-	m := serve(t, ingress.Routes{Sites: []ingress.Site{
-		{Name: "local.test", Backends: []netip.AddrPort{local}, Local: []netip.AddrPort{local}},
-		{Name: "remote.test", Backends: []netip.AddrPort{remote}},
-		{Name: "both.test", Backends: []netip.AddrPort{remote, quiet}, Local: []netip.AddrPort{quiet}},
-	}})
-	const requests = 40
-	for _, c := range []struct {
-		method, host, body string
-		shares             bool
-	}{
-		{"GET", "local.test", "", true},
-		{"GET", "local.test", "body", false},
-		{"POST", "local.test", "", false},
-		{"GET", "remote.test", "", false},
-		{"GET", "both.test", "", false},
-	} {
-		client := m.client(false)
-		connections := map[string]bool{}
-		sent := 0
-		for sent < requests {
-			request, err := http.NewRequestWithContext(t.Context(), c.method, "https://"+c.host+"/", strings.NewReader(c.body))
-			check(t, err)
-			if got := answer(client.Do(request)); got != "200 local" {
-				connections[got] = true
-				sent++
-			}
-		}
-		if shares := len(connections) < requests*3/4; shares != c.shares {
-			t.Errorf("%+v: got %d connections for %d requests", c, len(connections), requests)
-		}
-	}
-}
-
 func TestOnlyACutEndsDownloadsAndStreams(t *testing.T) {
 	t.Parallel()
 	t.Run("in the current worker", func(t *testing.T) { cutRequests(t, false) })

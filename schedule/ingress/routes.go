@@ -55,9 +55,6 @@ type Site struct {
 	// Cut comes with Hold if the Backends are about to stop. When only streams, downloads and long polls are left at
 	// them, the proxy ends these. A server would wait for them in its stop, and so would the held requests.
 	Cut bool
-	// Local has the Backends on this machine. Requests with the method GET share connections to them. Other
-	// backends get a new connection for each request: an idle connection to a dead machine would lose one.
-	Local []netip.AddrPort
 }
 
 const (
@@ -141,7 +138,6 @@ func (r Routes) clone() Routes {
 	r.Sites = slices.Clone(r.Sites)
 	for i, s := range r.Sites {
 		r.Sites[i].Backends = slices.Clone(s.Backends)
-		r.Sites[i].Local = slices.Clone(s.Local)
 		r.Sites[i].Certificate = slices.Clone(s.Certificate)
 	}
 	r.Certificates = maps.Clone(r.Certificates)

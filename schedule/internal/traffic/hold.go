@@ -45,7 +45,6 @@ type Holds struct {
 // site is a site that has backends, or a hold.
 type site struct {
 	backends []netip.AddrPort // the last ones
-	local    []netip.AddrPort // those on this machine
 	behind   []string         // see Targets
 	hold
 }
@@ -64,8 +63,6 @@ func (h hold) isOn() bool { return !h.since.IsZero() }
 type Targets struct {
 	// Backends stay during a hold. A unit usually returns at the same address, and the proxy then needs no reload.
 	Backends []netip.AddrPort
-	// Local has the Backends on the machine itself.
-	Local []netip.AddrPort
 	// Behind has the units that the site depends on, if they work or the hold waits for them.
 	Behind []string
 	// HeldSince is zero without a hold.
@@ -77,7 +74,7 @@ type Targets struct {
 // Of returns the targets of a site, as of the last Update.
 func (h *Holds) Of(f unit.Frontend) Targets {
 	s := h.sites[f]
-	return Targets{Backends: s.backends, Local: s.local, Behind: s.behind, HeldSince: s.since, IsReplaced: s.isReplaced}
+	return Targets{Backends: s.backends, Behind: s.behind, HeldSince: s.since, IsReplaced: s.isReplaced}
 }
 
 // IsHolding reports whether some site is held. The caller must then repeat Update, also if nothing changes.
@@ -131,13 +128,9 @@ func (h *Holds) Update(now time.Time, self string, services []record.Service, c 
 		}
 		for _, b := range Backends(service, "") {
 			s.backends = append(s.backends, b.Addr)
-			if b.Machine == self {
-				s.local = append(s.local, b.Addr)
-			}
 		}
 		if s.isOn() && s.backends == nil {
 			s.backends = last.backends
-			s.local = last.local
 		}
 		if s.isOn() || s.backends != nil {
 			next[service.Frontend] = s

@@ -124,7 +124,6 @@ func (h *https) stateOf(t traffic.Table, cache *recordstore.Cache) *httpsState {
 			Path:     s.Path,
 			Redirect: s.Redirect,
 			Backends: targets.Backends,
-			Local:    targets.Local,
 			Hold:     !targets.HeldSince.IsZero(),
 			Cut:      targets.IsReplaced,
 		})
