@@ -122,12 +122,15 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 			}
 			wait.Notify(cs.changed)
 		}
-		if stopping && !c.withdrawn.IsZero() && !cs.isDrained(ctx, c, s.Private) {
+		if stopping && !c.withdrawn.IsZero() && !failsOver(c.Unit) && !cs.isDrained(ctx, c, s.Private) {
 			draining = append(draining, c)
 		}
 	}
 	return draining
 }
+
+// failsOver reports whether a unit must stop at once. Its machine may be back only for a moment, and must give up its leases.
+func failsOver(u record.Unit) bool { return u.Move != nil && u.Move.Cause == record.MoveFailover }
 
 // isDrained reports whether steps 2 and 3 are over.
 func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
@@ -209,7 +212,7 @@ func (r *reconciler) awaitSites(ctx context.Context, stops []task, actual map[st
 		u := r.desired[t.unit]
 		s := actual[t.unit]
 		getsOtherFile := u.Rollout != nil && s.Hash != u.Hash
-		isReplaced := getsOtherFile || u.Move != nil
+		isReplaced := getsOtherFile || u.Move != nil && !failsOver(u.Unit)
 		mayBeBehindSite := u.Profile.Compose.IsSet() && cs.byUnit[t.unit] == nil && s.IsActive()
 		if cs.awaitLast == nil || !isReplaced || !mayBeBehindSite {
 			continue
