@@ -82,6 +82,7 @@ type healthChecks struct {
 type healthCheck struct {
 	hash    unit.Hash
 	since   time.Time  // when the unit became active
+	begin   time.Time  // of the checks of this process, as far as this agent knows
 	private netip.Addr // see unit.State
 	cancel  context.CancelFunc
 
@@ -107,6 +108,7 @@ type checkResult struct {
 	health      string // see record.UnitState.Health
 	isUnchecked bool   // see stored.Run.Unchecked
 	isSlow      bool   // the unit fails its check, but may only be slow to answer
+	begin       time.Time
 }
 
 // result returns the result of the last health check of a unit. It starts the
@@ -134,7 +136,9 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 	if c == nil {
 		var ctx context.Context
 		c = &healthCheck{hash: s.Hash, since: s.Since, private: s.Private, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
+		c.begin = time.Now() // a process that is older than the agent may have passed long ago
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
+			c.begin = s.Since
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 			isFailing := e.Health != "" && e.Health != record.Healthy
 			c.isSlow = isFailing && e.Run.Serving != ""
@@ -146,7 +150,7 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return checkResult{health: c.result, isUnchecked: !c.checked, isSlow: c.isSlow}
+	return checkResult{health: c.result, isUnchecked: !c.checked, isSlow: c.isSlow, begin: c.begin}
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after

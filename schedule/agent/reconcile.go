@@ -429,7 +429,7 @@ func (r *reconciler) recordOf(ctx context.Context, s unit.State) unitReport {
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
 		run.Unchecked, run.Images = check.isUnchecked, r.supplies.images(s.Name)
-		run.Hung = run.Hung || check.isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(s.Since.Add(u.StartLimit()))
+		run.Hung = run.Hung || check.isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(check.begin.Add(u.StartLimit()))
 		run.Stall = r.findStall(ctx, u, s, run)
 		run = r.withEnding(u, s, run)
 		launched = launched || run.Done && !u.Global() && !isGuest

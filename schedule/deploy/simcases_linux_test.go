@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -221,5 +222,23 @@ func TestAWayBackDoesNotWaitForTheLoadOfTheFailedFile(t *testing.T) {
 			s.restorePower(b.machine)
 		}
 		s.play(round{s.deployGood(), []strike{k}})
+	})
+}
+
+func TestAFailoverDoesNotWaitForAStandIn(t *testing.T) {
+	simulateCase(t, 2, func(s *simulation) {
+		source := s.shopGroup().Machine
+		s.play(round{s.deployGood(), []strike{hit("lost disk", "source", standIn, time.Second)}})
+		s.want(s.shopGroup().Machine == source, "false")
+	})
+}
+
+func TestANewDaemonTakesNoOldUnitForAHungStart(t *testing.T) {
+	simulateCase(t, 1, func(s *simulation) {
+		time.Sleep(3 * time.Minute)
+		s.play(round{s.wait(), []strike{hit("crash", "source", anyTime, ttl+time.Second)}})
+		events, err := s.reg.Events(s.Context(), time.Time{})
+		s.ok(err)
+		s.want(slices.ContainsFunc(events, func(e record.Event) bool { return strings.Contains(e.Text, "has not become healthy") }), "false")
 	})
 }

@@ -237,6 +237,8 @@ func (r *rollouts) whyCancel(m record.Move) string {
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return recordstore.ErrNoMoves.Error()
+	case !m.IsRecovery() && r.holdsUpFailover(m):
+		return "the data must fail over first"
 	case m.Cause == record.MoveDrain && from.State != schedule.Draining && procedure.KindOf(m) != procedure.WayBack:
 		return "the drain has ended"
 	case m.Volumes != nil:
@@ -264,6 +266,14 @@ func (r *rollouts) whyCancel(m record.Move) string {
 		}
 	}
 	return ""
+}
+
+// holdsUpFailover reports whether a requested fail-over waits for the units of a move.
+func (r *rollouts) holdsUpFailover(m record.Move) bool {
+	return slices.ContainsFunc(r.moves, func(o record.Move) bool {
+		sharesUnits := slices.ContainsFunc(o.Units, func(name string) bool { return slices.Contains(m.Units, name) })
+		return o.Cause == record.MoveFailover && o.Phase == record.MoveRequested && sharesUnits
+	})
 }
 
 // awaitsWave reports whether an earlier move of the same batch is unfinished.
