@@ -91,7 +91,7 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 			mayAnswer := rec.health == record.Healthy || rec.isSlow
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
-		isOnTrial := c.Move != nil && procedure.IsTrial(*c.Move, cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
+		isOnTrial := c.Move != nil && procedure.IsTrial(*c.Move, cs.machine) || c.RollingOut() && c.stored == c.Rollout.New && !c.Rollout.Stored.IsProven
 		isUnproven := twin.IsStandIn(name) && !standin.HasPassed(c.Unit) || c.Move != nil && c.Move.Phase == record.MoveOverlapping && c.Machine != cs.machine
 		switch {
 		case !s.IsActive() || !s.Started || c.isUnhealthy:

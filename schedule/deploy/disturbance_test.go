@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -434,4 +436,51 @@ func TestATrialOnADeadMachineDoesNotPass(t *testing.T) {
 			w.want(deploy.WaitForRollouts(w.limited(), w.client, []string{"web.service"}, deploy.WaitOptions{}), ".*no machine can run.*")
 		})
 	}
+}
+
+const manyWebs = "-- web@1.service --\n" + service + "%[1]s-- web@2.service --\n" + service + "%[1]s-- web@3.service --\n" + service + "%[1]s-- web@4.service --\n" + service + "%[1]s"
+
+func TestLaterTrialsOverlapAndStillTakeTheReleaseBack(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(fmt.Sprintf(manyWebs, "Environment=V=1\n"))
+		begin := time.Now()
+		w.deploy(fmt.Sprintf(manyWebs, "Environment=V=2\n"))
+		took := time.Since(begin)
+		w.want(took > 2*trial.DefaultGrace && took < 3*trial.DefaultGrace, "true")
+
+		good := w.hashesOfWebs()
+		go func() { // the second instance fails when the last one has its file
+			for w.hashesOfWebs()[3] == good[3] {
+				time.Sleep(10 * time.Millisecond)
+			}
+			on := w.where("web@2.service")
+			w.locked(func() { w.machines[on].set(w.machines[on].units["web@2.service"], "failed", "failed", "exit-code") })
+		}()
+		_, err := w.apply(files(fmt.Sprintf(manyWebs, "Environment=V=3\n")), deploy.PlanOptions{})
+		w.want(err, "(?s).*rollout of web@2.service failed.*")
+		w.want(slices.Equal(w.hashesOfWebs(), good), "true")
+	})
+}
+
+func (w *world) hashesOfWebs() (all []unit.Hash) {
+	for i := range 4 {
+		u, err := w.reg.Unit(w.Context(), fmt.Sprintf("web@%d.service", i+1))
+		w.ok(err)
+		all = append(all, u.Hash)
+	}
+	return all
+}
+
+func TestOnlyTheFirstOfSeveralInstancesHasALongRestart(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(fmt.Sprintf(manyWebs, ""))
+		seconds := func(names ...string) int {
+			begin := time.Now()
+			w.ok(deploy.Restart(w.limited(), w.client, names, nil))
+			w.ok(deploy.Wait(w.limited(), w.client, names, deploy.WaitOptions{Grace: time.Second}))
+			return int(time.Since(begin).Seconds())
+		}
+		w.want(seconds("web@1.service"), "1")
+		w.want(seconds("web@1.service", "web@2.service"), "[67]")
+	})
 }

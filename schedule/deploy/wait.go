@@ -144,6 +144,9 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		status = s
 		var waiting []*UnitError
 		for _, g := range goals {
+			if g.hasPassedRestart(s) {
+				g.grace = 0
+			}
 			waiting = append(waiting, g.observe(start, status.Units[g.Name])...)
 		}
 		names := map[string]bool{}
@@ -183,6 +186,18 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// hasPassedRestart reports whether the engine has already watched each present run of the unit for long enough.
+func (g goal) hasPassedRestart(s api.Status) bool {
+	isUntried := func(v record.Verdict) bool {
+		return !slices.ContainsFunc(s.Moves, func(m record.Move) bool {
+			isOfRun := !m.Passed.IsZero() && m.Passed.Equal(v.Since) && m.Units[0] == g.Name && m.To == v.Machine
+			return isOfRun && trial.GraceIn(&m, g.Unit) >= g.grace
+		})
+	}
+	verdicts := s.Units[g.Name].Verdicts
+	return verdicts != nil && !slices.ContainsFunc(verdicts, isUntried)
 }
 
 // observe records the failures of a unit, and returns the verdicts whose result is open.

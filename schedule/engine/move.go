@@ -188,7 +188,25 @@ func (r *rollouts) awaitPreparation(m record.Move, w *phaseWatch) record.Move {
 	}
 	m.Keeps = r.working(m)
 	m.StartFirst = startsFirst
+	m.IsBrief = r.isBrief(m)
 	return succeed(m)
+}
+
+// isBrief is false for a restart that shields further instances, and for one that brings the secrets of a release.
+func (r *rollouts) isBrief(m record.Move) bool {
+	if m.Cause != record.MoveRestart {
+		return false
+	}
+	u, _ := r.cache.Unit(m.Units[0])
+	isFirst, hasFollower := true, false
+	for _, o := range r.moves {
+		if other, _ := r.cache.Unit(cmp.Or(o.Units...)); o.Batch == m.Batch && groupOf(other) == groupOf(u) {
+			isFirst = isFirst && o.Wave >= m.Wave
+			hasFollower = hasFollower || o.Wave > m.Wave
+		}
+	}
+	shields := isFirst && hasFollower
+	return !shields && !r.cache.History(u.Application).Present().IsUnderWay()
 }
 
 // waitFor tells the user of a recovery why it stands still.
@@ -400,6 +418,9 @@ func (r *rollouts) confirm(ctx context.Context, m record.Move, w *phaseWatch) (r
 	switch passed, problem := r.observeMove(m, m.Site(), w); {
 	case problem != "":
 		return enter(m, bad, problem), nil
+	case passed && m.Cause == record.MoveRestart && slices.Contains(m.Keeps, m.Units[0]):
+		m.Passed = r.verdictOn(m.Units[0], m.To).Since
+		return succeed(m), nil
 	case passed:
 		return succeed(m), nil
 	}
@@ -448,6 +469,7 @@ func (r *rollouts) observeMove(m record.Move, machine string, w *phaseWatch) (pa
 			u = r.asGuest(u)
 		}
 		t := r.onTrial(u, r.verdictOn(u.Name, machine))
+		t.Options.HealthGrace = trial.GraceIn(&m, u)
 		if t.Changed = isGuest && m.Cause == record.MoveRollout && u.Name == m.Units[0] && u.Profile.Compose.IsSet(); t.Changed {
 			units = slices.Insert(units, 0, t) // its first start may take long
 		} else {

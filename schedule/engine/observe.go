@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -83,6 +84,22 @@ func (r *rollouts) keeps(u record.Unit) []string {
 		isRetried := other.Stored.StartRequest != 0 && time.Since(v.Since) < trial.DefaultGrace // it was down a moment ago
 		return (!v.OK || isRetried) && !slices.Contains(u.Rollout.Stored.Keeps, name)
 	})
+}
+
+// isProven returns stored.Rollout.IsProven for a rollout that begins.
+func (r *rollouts) isProven(u record.Unit, group []record.Unit) bool {
+	return u.Hash != u.Rollout.New && slices.ContainsFunc(group, func(other record.Unit) bool {
+		hasPassed := other.Rollout != nil && other.Rollout.State == record.RolloutComplete && other.Hash == u.Rollout.New
+		return hasPassed && other.DesiredState == record.Launched && trial.Works(r.verdict(other.Name))
+	})
+}
+
+// isBack reports whether a unit with a proven file does its work again, although its trial goes on.
+func (r *rollouts) isBack(u record.Unit) bool {
+	serving := r.states(u)[u.Machine].Run.Serving
+	isServing := serving == "" || serving == stored.ServingReady
+	isDown := func(name string) bool { return !trial.Works(r.verdict(name)) }
+	return u.Rollout.Stored.IsProven && u.Hash == u.Rollout.New && isServing && !isDown(u.Name) && !slices.ContainsFunc(u.Rollout.Stored.Keeps, isDown)
 }
 
 // obstacle returns why the new file of a unit would part it from its data or its group, or "". It

@@ -47,6 +47,9 @@ const (
 // A rollout is complete only when the units that are tied to the unit work again. A file that would
 // part a unit from its data or its group fails before anything stops.
 //
+// The first instance of a group gets its whole trial alone. The trials of later ones overlap: each counts as available
+// as soon as it works.
+//
 // A rollout stays pending while it would cut a running job short.
 //
 // The last instance of a served unit stays pending while a move starts its new file first, see chooseOrder.
@@ -234,7 +237,9 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 				}
 				continue
 			case u.Rollout.State == record.RolloutUpdating:
-				unavailable[u.Name] = down
+				if !r.isBack(u) {
+					unavailable[u.Name] = down
+				}
 				updating = true
 				if ended, err := r.update(ctx, u, units); ended || err != nil {
 					return err
@@ -329,6 +334,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []record.Unit, unav
 			}
 			r.forget(u.Name)
 			next.State, next.Stored.Keeps = record.RolloutUpdating, r.keeps(u)
+			next.Stored.IsProven = r.isProven(u, group)
 			unavailable[u.Name] = down
 			updating = true
 		case !updating:

@@ -66,6 +66,10 @@ type Move struct {
 	Rounds int      `json:"rounds,omitempty"`
 	// StartFirst is true if the units work on To before they stop on From.
 	StartFirst bool `json:"startFirst,omitempty"`
+	// IsBrief is true for a restart whose units need to work only for a second, unless they set HealthGrace=.
+	IsBrief bool `json:"brief,omitempty"`
+	// Passed is set in a complete restart. It is the Verdict.Since of the run that has passed the trial.
+	Passed time.Time `json:"passed,omitzero"`
 	// Hash is the file of the unit that a heal is about, or the new file in a rollout.
 	Hash string `json:"hash,omitempty"`
 	// Dismissed is true if a finished move belongs to an earlier drain.

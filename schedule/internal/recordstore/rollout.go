@@ -30,6 +30,7 @@ type rolloutValue struct {
 	Links    *unit.Links       `json:",omitempty"`
 	Changed  time.Time         `json:",omitzero"`
 	Undo     bool              `json:",omitempty"`
+	Proven   bool              `json:",omitempty"`
 }
 
 func encodeRollout(r record.Rollout) string {
@@ -37,6 +38,7 @@ func encodeRollout(r record.Rollout) string {
 	v.Keeps, v.Links, v.ID, v.Failed = r.Stored.Keeps, r.Stored.Links, r.Stored.ID, r.Failed
 	v.Changed = r.Stored.Changed
 	v.Undo = r.Stored.IsUndo
+	v.Proven = r.Stored.IsProven
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -58,6 +60,7 @@ func decodeRollout(name string, n kv.Node) *record.Rollout {
 	r.Stored.Key = keyOf(&n)
 	r.Stored.Changed = v.Changed
 	r.Stored.IsUndo = v.Undo
+	r.Stored.IsProven = v.Proven
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)

@@ -13,6 +13,9 @@ import (
 // DefaultGrace is the default of the option HealthGrace.
 const DefaultGrace = 5 * time.Second
 
+// BriefGrace is its default for a file that has run before, see record.Move.IsBrief.
+const BriefGrace = time.Second
+
 // Patience is the time for which a unit may crash while it waits for another one, such as its database.
 const Patience = 15 * time.Second
 
@@ -81,7 +84,15 @@ func (t *Trial) Next() time.Time {
 }
 
 // Grace returns the time for which a unit must work without a restart.
-func Grace(u record.Unit) time.Duration { return cmp.Or(u.Options.HealthGrace, DefaultGrace) }
+func Grace(u record.Unit) time.Duration { return GraceIn(u.Move, u) }
+
+// GraceIn is Grace in the trial of a move, which may be nil.
+func GraceIn(m *record.Move, u record.Unit) time.Duration {
+	if m != nil && m.IsBrief {
+		return cmp.Or(u.Options.HealthGrace, BriefGrace)
+	}
+	return cmp.Or(u.Options.HealthGrace, DefaultGrace)
+}
 
 // Works reports whether a unit is as desired, and is no job whose result is open.
 func Works(v record.Verdict) bool { return v.OK && v.Cause != record.CauseJob }
