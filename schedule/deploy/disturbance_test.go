@@ -442,6 +442,7 @@ const manyWebs = "-- web@1.service --\n" + service + "%[1]s-- web@2.service --\n
 
 func TestLaterTrialsOverlapAndStillTakeTheReleaseBack(t *testing.T) {
 	simulate(t, func(w *world) {
+		w.folderName = "shop"
 		w.deploy(fmt.Sprintf(manyWebs, "Environment=V=1\n"))
 		begin := time.Now()
 		w.deploy(fmt.Sprintf(manyWebs, "Environment=V=2\n"))

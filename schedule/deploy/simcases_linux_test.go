@@ -242,3 +242,15 @@ func TestANewDaemonTakesNoOldUnitForAHungStart(t *testing.T) {
 		s.want(slices.ContainsFunc(events, func(e record.Event) bool { return strings.Contains(e.Text, "has not become healthy") }), "false")
 	})
 }
+
+func TestAFullDiskKeepsNoUnitOfAFailedRelease(t *testing.T) {
+	for _, copies := range []int{1, 2} {
+		t.Run(fmt.Sprint(copies), func(t *testing.T) {
+			simulateCase(t, copies, func(s *simulation) {
+				s.play(round{command: s.deployGood()})
+				s.play(round{s.rollBack(deploy.RollbackOptions{To: 1, Data: true}), []strike{hit("full disk", "source", "restore copying", 20*time.Second)}})
+				s.want(s.running, "2")
+			})
+		})
+	}
+}

@@ -195,7 +195,10 @@ func (s *simulation) rollBackShop() command {
 	if len(numbers) == 0 {
 		return s.deployGood()
 	}
-	o := deploy.RollbackOptions{To: numbers[max(0, len(numbers)-1-s.IntN(2))], Data: s.IntN(2) == 0}
+	return s.rollBack(deploy.RollbackOptions{To: numbers[max(0, len(numbers)-1-s.IntN(2))], Data: s.IntN(2) == 0})
+}
+
+func (s *simulation) rollBack(o deploy.RollbackOptions) command {
 	c := command{text: fmt.Sprintf("rolls back with %+v", o), phases: []phase{goingBack, standIn}, version: s.versions[o.To], replacesData: o.Data, endsPoints: true}
 	if o.Data {
 		c.phases = append([]phase{goingBack}, restorePhases...)

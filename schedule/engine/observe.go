@@ -72,10 +72,24 @@ func (r *rollouts) fetched(u record.Unit, machine string) (done bool, missing st
 	return s.Run.Fetched == u.Rollout.Stored.ID, ""
 }
 
+// needsNoTrial reports whether a file that has worked returns to a machine that can run none. A failure would keep
+// the later file.
+func (r *rollouts) needsNoTrial(u record.Unit) bool {
+	m, _ := r.cache.Machine(u.Machine)
+	isHomeDown := r.isHomeless(u) && r.layout.IsHomeDown(u.Name)
+	return u.Rollout.Stored.IsUndo && (isHomeDown || m.Conditions.BreaksUnits() && r.followsFailure(u))
+}
+
+// followsFailure reports whether the application of a unit is on its way back from a failed release.
+func (r *rollouts) followsFailure(u record.Unit) bool {
+	e := r.cache.History(u.Application).Present()
+	return e.Cause == record.ByFailure && e.IsUnderWay()
+}
+
 // keeps returns stored.Rollout.Keeps for a rollout that begins. After a failed release there are none: the fault of
 // another unit must not bring the failed file back.
 func (r *rollouts) keeps(u record.Unit) []string {
-	if e := r.cache.History(u.Application).Present(); e.Cause == record.ByFailure && e.IsUnderWay() {
+	if r.followsFailure(u) {
 		return nil
 	}
 	return slices.DeleteFunc(r.layout.Group(u.Name), func(name string) bool {

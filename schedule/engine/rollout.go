@@ -231,7 +231,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 					return err
 				}
 				continue
-			case u.DesiredState != record.Launched, u.Rollout.Stored.IsUndo && r.isHomeless(u) && r.layout.IsHomeDown(u.Name):
+			case u.DesiredState != record.Launched, r.needsNoTrial(u):
 				if err := r.complete(ctx, u); err != nil {
 					return err
 				}
