@@ -28,8 +28,8 @@ func Receive(ctx context.Context, r io.Reader, root string, report func(amount i
 	if err != nil {
 		return err
 	}
-	got, err := read(ctx, root, func(r record) error { report(r.weight()); return nil })
-	if err == nil && !bytes.Equal(got, want) {
+	got, err := reader{emit: func(r record) error { report(r.weight()); return nil }, skipsCache: true}.read(ctx, root)
+	if err == nil && !bytes.Equal(got.sum, want) {
 		return errors.New("verification failed: the copy differs from the original")
 	}
 	return err
@@ -51,7 +51,7 @@ func write(root string, fill func(*writer) error) error {
 	}
 	defer parent.Close()
 	_ = unix.Fremovexattr(int(parent.Fd()), "system.posix_acl_default") // if there is one, all files would inherit it
-	w := writer{root: root, isDir: map[string]bool{}}
+	w := writer{root: root, isDir: map[string]bool{}, piece: make([]byte, 16*blockSize)}
 	if err := errors.Join(fill(&w), w.closeFile()); err != nil {
 		return err
 	}
@@ -72,6 +72,14 @@ type writer struct {
 	isDir map[string]bool
 	last  *file
 	open  *os.File // of last, or nil
+	size  int64    // of open
+	piece []byte   // a buffer
+}
+
+func (w *writer) writeAt(data []byte, offset int64) error {
+	_, err := w.open.WriteAt(data, offset)
+	w.size = max(w.size, offset+int64(len(data)))
+	return err
 }
 
 func (w *writer) writeAll(in *gob.Decoder, report func(int64)) (sum []byte, err error) {
@@ -85,7 +93,7 @@ func (w *writer) writeAll(in *gob.Decoder, report func(int64)) (sum []byte, err 
 		case r.Sum != nil:
 			return r.Sum, nil
 		case r.File == nil:
-			_, err = w.open.WriteAt(r.Data, r.Offset)
+			err = w.writeAt(r.Data, r.Offset)
 		default:
 			if err = w.closeFile(); err == nil {
 				err = w.create(r.File)
@@ -112,7 +120,8 @@ func (w *writer) create(f *file) (err error) {
 		return os.Mkdir(path, 0o700)
 	case f.is(unix.S_IFREG):
 		w.last = f
-		w.open, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		w.size = 0
+		w.open, err = openFile(path, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL)
 		return err
 	case f.is(unix.S_IFLNK):
 		err = os.Symlink(f.Target, path)
@@ -130,7 +139,11 @@ func (w *writer) closeFile() error {
 	if w.open = nil; f == nil {
 		return nil
 	}
-	return errors.Join(f.Truncate(w.last.Size), f.Close(), w.setMetadata(w.last))
+	var err error
+	if w.size != w.last.Size {
+		err = f.Truncate(w.last.Size)
+	}
+	return errors.Join(err, f.Close(), w.setMetadata(w.last))
 }
 
 // setMetadata sets the owner first, because that clears the setuid bit and the capabilities.

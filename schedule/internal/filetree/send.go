@@ -16,6 +16,7 @@ import (
 	"encoding/gob"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"io/fs"
 	"maps"
@@ -105,47 +106,51 @@ func Measure(ctx context.Context, root string) (Usage, error) {
 // Send writes a tree for Receive. It fails if the tree changes meanwhile. Receive gets the error, too.
 func Send(ctx context.Context, w io.Writer, root string) error {
 	out := gob.NewEncoder(w)
-	var sum, after []byte
-	before, err := ChangeTimes(ctx, root)
-	if err == nil {
-		sum, err = read(ctx, root, func(r record) error { return out.Encode(r) })
-	}
+	var after []byte
+	got, err := reader{emit: func(r record) error { return out.Encode(r) }}.read(ctx, root)
 	if err == nil {
 		after, err = ChangeTimes(ctx, root)
 	}
-	if err == nil && !bytes.Equal(before, after) {
+	if err == nil && !bytes.Equal(got.times, after) {
 		err = fmt.Errorf("another program has changed %s during the copy", root)
 	}
 	if err != nil {
 		return errors.Join(err, out.Encode(record{Error: err.Error()}))
 	}
-	return out.Encode(record{Sum: sum})
+	return out.Encode(record{Sum: got.sum})
 }
 
 // ChangeTimes returns a hash that differs after a write to the tree.
 func ChangeTimes(ctx context.Context, root string) ([]byte, error) {
 	sum := sha256.New()
 	err := walk(ctx, root, func(name, _ string, st *unix.Stat_t) error {
-		_, err := fmt.Fprintln(sum, name, st.Size, st.Ctim)
-		return err
+		addTimes(sum, name, st)
+		return nil
 	})
 	return sum.Sum(nil), err
+}
+
+// addTimes adds a file to the hash of ChangeTimes. Backups store that hash, so the text must stay.
+func addTimes(sum hash.Hash, name string, st *unix.Stat_t) {
+	fmt.Fprintf(sum, "%s %d {%d %d}\n", name, st.Size, st.Ctim.Sec, st.Ctim.Nsec)
 }
 
 // Sum returns a hash of all that both btrfs and restic keep of the files below a folder. It omits sockets, and the
 // times of folders.
 func Sum(ctx context.Context, root string) ([]byte, error) {
-	return readSome(ctx, root, func(record) error { return nil }, func(f *file) bool {
+	counts := func(f *file) bool {
 		if f.is(unix.S_IFDIR) {
 			f.Modified.Sec = 0
 		}
 		return f.Name != "." && !f.is(unix.S_IFSOCK)
-	})
+	}
+	got, err := reader{counts: counts, skipsCache: true}.read(ctx, root)
+	return got.sum, err
 }
 
 // walk visits all files in lexical order. It follows no links.
 func walk(ctx context.Context, root string, visit func(name, sameAs string, st *unix.Stat_t) error) error {
-	linked := map[string]string{} // first name by device and inode
+	linked := map[[2]uint64]string{} // first name by device and inode
 	return filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		if err := errors.Join(err, ctx.Err()); err != nil {
@@ -155,7 +160,7 @@ func walk(ctx context.Context, root string, visit func(name, sameAs string, st *
 			return &fs.PathError{Op: "lstat", Path: path, Err: err}
 		}
 		name, _ := filepath.Rel(root, path) // the path begins with root
-		inode := fmt.Sprint(st.Dev, st.Ino)
+		inode := [2]uint64{st.Dev, st.Ino}
 		sameAs := linked[inode]
 		if sameAs == "" && st.Nlink > 1 && !d.IsDir() {
 			linked[inode] = name
@@ -164,19 +169,34 @@ func walk(ctx context.Context, root string, visit func(name, sameAs string, st *
 	})
 }
 
-// read emits the records of a tree, and returns its checksum. The sum omits what depends on the file
-// system: fractions of seconds, and whether zeros are a hole.
-func read(ctx context.Context, root string, emit func(record) error) ([]byte, error) {
-	return readSome(ctx, root, emit, func(*file) bool { return true })
+// reader reads all files of a tree. The zero value only sums them.
+type reader struct {
+	emit       func(record) error // may be nil
+	counts     func(*file) bool   // can change or skip each file; may be nil
+	skipsCache bool               // a verification should read the disk
+	skipsSum   bool
 }
 
-// readSome is like read. A function can change or skip each file.
-func readSome(ctx context.Context, root string, emit func(record) error, counts func(*file) bool) ([]byte, error) {
-	sum, buffer, zeros := sha256.New(), make([]byte, 64*blockSize), make([]byte, blockSize)
+// reading is the result of a reader.
+type reading struct {
+	// sum omits what depends on the file system: fractions of seconds, and whether zeros are a hole.
+	sum []byte
+	// times is as from ChangeTimes, with each file as it was before its turn. If a later look gives the same, the
+	// records show the tree at one moment.
+	times []byte
+}
+
+func (r reader) read(ctx context.Context, root string) (reading, error) {
+	if r.emit == nil {
+		r.emit = func(record) error { return nil }
+	}
+	sum, times := sha256.New(), sha256.New()
+	buffer, zeros := make([]byte, 64*blockSize), make([]byte, blockSize)
 	err := walk(ctx, root, func(name, sameAs string, st *unix.Stat_t) (err error) {
+		addTimes(times, name, st)
 		path := filepath.Join(root, name)
 		f := &file{Name: name, SameAs: sameAs, Mode: st.Mode, UID: st.Uid, GID: st.Gid, Accessed: st.Atim, Modified: st.Mtim}
-		if !counts(f) {
+		if r.counts != nil && !r.counts(f) {
 			return nil
 		}
 		if f.Attributes, err = attributes(path); err != nil {
@@ -190,42 +210,51 @@ func readSome(ctx context.Context, root string, emit func(record) error, counts 
 		case f.is(unix.S_IFBLK), f.is(unix.S_IFCHR):
 			f.Device = st.Rdev
 		}
-		portable := maps.Clone(f.Attributes)
-		delete(portable, selinuxLabel)
-		fmt.Fprintf(sum, "%q %q %q %q %d %d %d %d %d %d\n", name, sameAs, f.Target, portable, f.Mode, f.UID, f.GID, f.Size, f.Device, f.Modified.Sec)
-		if err := errors.Join(err, emit(record{File: f})); err != nil || f.Size == 0 || sameAs != "" {
+		if !r.skipsSum {
+			portable := maps.Clone(f.Attributes)
+			delete(portable, selinuxLabel)
+			fmt.Fprintf(sum, "%q %q %q %q %d %d %d %d %d %d\n", name, sameAs, f.Target, portable, f.Mode, f.UID, f.GID, f.Size, f.Device, f.Modified.Sec)
+		}
+		if err := errors.Join(err, r.emit(record{File: f})); err != nil || f.Size == 0 || sameAs != "" {
 			return err
 		}
-		return readData(path, buffer, func(r record) error {
-			for at := 0; at < len(r.Data); at += blockSize {
-				if block := r.Data[at:min(at+blockSize, len(r.Data))]; !bytes.HasPrefix(zeros, block) {
-					fmt.Fprintln(sum, r.Offset+int64(at))
+		return r.readData(path, st, buffer, func(piece record) error {
+			for at := 0; at < len(piece.Data) && !r.skipsSum; at += blockSize {
+				if block := piece.Data[at:min(at+blockSize, len(piece.Data))]; !bytes.HasPrefix(zeros, block) {
+					fmt.Fprintln(sum, piece.Offset+int64(at))
 					sum.Write(block)
 				}
 			}
-			return errors.Join(ctx.Err(), emit(r))
+			return errors.Join(ctx.Err(), r.emit(piece))
 		})
 	})
-	return sum.Sum(nil), err
+	return reading{sum: sum.Sum(nil), times: times.Sum(nil)}, err
 }
 
-// readData emits the blocks of a file that are not in a hole.
-func readData(path string, buffer []byte, emit func(record) error) error {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+// readData emits the blocks of a file that are not in a hole, up to its known size.
+func (r reader) readData(path string, st *unix.Stat_t, buffer []byte, emit func(record) error) error {
+	f, err := openFile(path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // a verification should read the disk, not the cache
-	for at := int64(0); ; {
-		if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-			return nil
+	if r.skipsCache {
+		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+	}
+	mayHaveHoles := st.Blocks*512 < st.Size
+	for at, end := int64(0), st.Size; at < st.Size; {
+		if mayHaveHoles {
+			if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+				return nil
+			}
+			hole, errHole := f.Seek(at, unix.SEEK_HOLE)
+			if err := errors.Join(err, errHole); err != nil {
+				return err
+			}
+			at &^= blockSize - 1
+			end = min((hole+blockSize-1)&^(blockSize-1), st.Size)
 		}
-		end, errHole := f.Seek(at, unix.SEEK_HOLE)
-		if err := errors.Join(err, errHole); err != nil {
-			return err
-		}
-		for at, end = at&^(blockSize-1), (end+blockSize-1)&^(blockSize-1); at < end; {
+		for at < end {
 			piece := buffer[:min(int64(len(buffer)), end-at)]
 			n, err := f.ReadAt(piece, at)
 			if err == nil || errors.Is(err, io.EOF) {
@@ -235,6 +264,20 @@ func readData(path string, buffer []byte, emit func(record) error) error {
 				return err
 			}
 			at += int64(len(piece))
+		}
+	}
+	return nil
+}
+
+// openFile saves the system calls with which os.OpenFile offers each file to the poller.
+func openFile(path string, flags int) (*os.File, error) {
+	for {
+		fd, err := unix.Open(path, flags|unix.O_CLOEXEC|unix.O_LARGEFILE, 0o600)
+		if err == nil {
+			return os.NewFile(uintptr(fd), path), nil
+		}
+		if !errors.Is(err, unix.EINTR) {
+			return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 		}
 	}
 }

@@ -41,20 +41,21 @@ func WriteTar(ctx context.Context, w io.Writer, root string, isInUse bool) error
 
 // WriteTarAs is like WriteTar, with the name for a root that is a single file.
 func WriteTarAs(ctx context.Context, w io.Writer, root, name string, isInUse bool) error {
-	before, err := ChangeTimes(ctx, root)
-	if err != nil {
-		return changedIfGone(root, err)
+	if _, err := os.Lstat(root); err != nil {
+		return err
 	}
 	out := tarWriter{Writer: tar.NewWriter(w), base: name}
-	sum, err := read(ctx, root, out.add)
-	again := sum
-	if err == nil && isInUse {
-		again, err = read(ctx, root, func(record) error { return nil })
+	first, err := reader{emit: out.add, skipsSum: !isInUse}.read(ctx, root)
+	again := first
+	switch {
+	case err != nil:
+	case isInUse:
+		again, err = reader{}.read(ctx, root)
+	default:
+		again.times, err = ChangeTimes(ctx, root)
 	}
-	if after, afterErr := ChangeTimes(ctx, root); afterErr == nil && (!bytes.Equal(before, after) || err == nil && !bytes.Equal(sum, again)) {
+	if err == nil && !(bytes.Equal(first.times, again.times) && bytes.Equal(first.sum, again.sum)) {
 		err = ErrChanged
-	} else if err == nil {
-		err = afterErr
 	}
 	if err == nil {
 		return errors.Join(out.fill(out.size), out.Close())
@@ -141,7 +142,7 @@ func ReadTar(ctx context.Context, r io.Reader, root, like string) (hasRoot bool,
 		folder.Mode, folder.UID, folder.GID = st.Mode, st.Uid, st.Gid
 	}
 	folder.Accessed = folder.Modified
-	buffered := bufio.NewReader(r)
+	buffered := bufio.NewReaderSize(r, 64<<10)
 	source := &endReader{Reader: buffered}
 	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" { // the next read reports an error
 		if source.Reader, err = gzip.NewReader(buffered); err != nil {
@@ -251,7 +252,7 @@ func (w *writer) addFile(f *file, content io.Reader) error {
 	if err := w.create(f); err != nil || w.open == nil {
 		return err
 	}
-	buffer := make([]byte, min(f.Size, 16*blockSize))
+	buffer := w.piece
 	for at := int64(0); at < f.Size; at += int64(len(buffer)) {
 		piece := buffer[:min(int64(len(buffer)), f.Size-at)]
 		if _, err := io.ReadFull(content, piece); err != nil {
@@ -260,7 +261,7 @@ func (w *writer) addFile(f *file, content io.Reader) error {
 		if len(bytes.TrimLeft(piece, "\x00")) == 0 {
 			continue
 		}
-		if _, err := w.open.WriteAt(piece, at); err != nil {
+		if err := w.writeAt(piece, at); err != nil {
 			return err
 		}
 	}
