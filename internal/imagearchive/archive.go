@@ -344,25 +344,36 @@ func (i Image) Select(dir string) error {
 	return os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600)
 }
 
-// Thin copies the output of "podman save" without the layers that have the given IDs.
-func Thin(w io.Writer, r io.Reader, omitted []string) error {
-	in, out := tar.NewReader(r), tar.NewWriter(w)
-	for {
-		h, err := in.Next()
-		if errors.Is(err, io.EOF) {
-			return out.Close()
-		}
-		if err != nil {
+// Layer is a source for Write.
+type Layer struct {
+	ID   string
+	Size int64
+	// Copy writes the tar file of the layer. It is nil for a layer that the archive leaves out.
+	Copy func(io.Writer) error
+}
+
+// Write makes an archive for Unpack from the configuration of an image and its layers, the base first.
+func Write(w io.Writer, config []byte, layers []Layer) error {
+	out := tar.NewWriter(w)
+	add := func(name string, size int64, write func(io.Writer) error) error {
+		if err := out.WriteHeader(&tar.Header{Name: name, Size: size, Mode: 0o444}); err != nil {
 			return err
 		}
-		if id, isLayer := strings.CutSuffix(h.Name, ".tar"); isLayer && slices.Contains(omitted, id) {
-			continue
-		}
-		if err := out.WriteHeader(h); err != nil {
-			return err
-		}
-		if _, err := io.Copy(out, in); err != nil {
-			return err
-		}
+		return write(out)
 	}
+	addText := func(name string, text []byte) error {
+		return add(name, int64(len(text)), func(w io.Writer) error { _, err := w.Write(text); return err })
+	}
+	entry := listEntry{Config: configName}
+	for _, l := range layers {
+		name := l.ID + ".tar"
+		if l.Copy != nil && !slices.Contains(entry.Layers, name) {
+			if err := add(name, l.Size, l.Copy); err != nil {
+				return fmt.Errorf("layer %.12s: %w", l.ID, err)
+			}
+		}
+		entry.Layers = append(entry.Layers, name)
+	}
+	list, _ := json.Marshal([]listEntry{entry}) // cannot fail
+	return errors.Join(addText(configName, config), addText(listName, list), out.Close())
 }

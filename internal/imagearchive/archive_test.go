@@ -6,6 +6,7 @@ import (
 	"compress/gzip"
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"testing"
@@ -107,10 +108,12 @@ func TestOnlyCompleteAndIntactImagesAreUnpacked(t *testing.T) {
 
 func TestAThinArchiveNeedsTheOtherLayersOnTheMachine(t *testing.T) {
 	var thin strings.Builder
-	if err := imagearchive.Thin(&thin, strings.NewReader(saved()), []string{hash("base")}); err != nil {
+	top := func(w io.Writer) error { _, err := io.WriteString(w, "top"); return err }
+	layers := []imagearchive.Layer{{ID: hash("base"), Size: 4}, {ID: hash("top"), Size: 3, Copy: top}}
+	if err := imagearchive.Write(&thin, []byte(config("linux", "amd64")), layers); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := describe(t, thin.String(), map[string]int64{hash("base"): 4}), "[app:1] amd64 3"; got != want {
+	if got, want := describe(t, thin.String(), map[string]int64{hash("base"): 4}), "[] amd64 3"; got != want {
 		t.Errorf("with the base: got %q, want %q", got, want)
 	}
 	if got, want := describe(t, thin.String(), nil), "the archive lacks layer 1"; !strings.Contains(got, want) {

@@ -82,7 +82,7 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.W
 	if err != nil {
 		return image, err
 	}
-	if _, err := f.handOver(ctx, image, progress); err != nil {
+	if _, err := f.handOver(ctx, image, image, progress); err != nil {
 		f.cfg.Logger.Warn("no second machine has a new image yet", "image", name, "err", err)
 	}
 	return image, ctx.Err()
@@ -94,9 +94,10 @@ func (f *Fleet) hasImage(ctx context.Context, id string) bool {
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
-func (f *Fleet) handOver(ctx context.Context, image unit.Image, progress io.Writer) (host string, _ error) {
+// It tries the keepers of the first image of an archive, because the images often share their base.
+func (f *Fleet) handOver(ctx context.Context, image, first unit.Image, progress io.Writer) (host string, _ error) {
 	machines, err := f.imageMachines(ctx)
-	others := rankKeepers(slices.DeleteFunc(machines, f.isSelf), image)
+	others := rankKeepers(slices.DeleteFunc(machines, f.isSelf), first)
 	if f.peers == nil && len(others) > 0 {
 		return "", errors.New("the machines do not share images")
 	}
@@ -154,9 +155,10 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 		return nil, err
 	}
 	var results []api.LoadResult
-	for _, name := range slices.Sorted(maps.Keys(images)) {
+	names := slices.Sorted(maps.Keys(images))
+	for _, name := range names {
 		result := api.LoadResult{Machines: []string{machines[self].Name()}}
-		if second, err := f.handOver(ctx, images[name], io.Discard); err != nil {
+		if second, err := f.handOver(ctx, images[name], images[names[0]], io.Discard); err != nil {
 			result.Warnings = append(result.Warnings, "no second machine has it: "+err.Error())
 		} else if second != "" {
 			result.Machines = append(result.Machines, second)

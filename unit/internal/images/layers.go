@@ -3,6 +3,7 @@ package images
 import (
 	"compress/gzip"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"io"
@@ -80,10 +81,24 @@ func (l layer) dir() string { return filepath.Join(l.root, "overlay", l.ID, "dif
 
 // check compares the files with the sums that Podman has recorded. A layer without this record passes.
 func (l layer) check(ctx context.Context) error {
-	record, err := os.Open(filepath.Join(l.root, "overlay-layers", l.ID+".tar-split.gz"))
-	if errors.Is(err, fs.ErrNotExist) {
+	if !l.hasRecord() {
 		return nil
 	}
+	return l.writeTar(ctx, io.Discard)
+}
+
+func (l layer) recordFile() string {
+	return filepath.Join(l.root, "overlay-layers", l.ID+".tar-split.gz")
+}
+
+func (l layer) hasRecord() bool {
+	_, err := os.Stat(l.recordFile())
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// writeTar writes the tar file from which the layer has come. It fails at a file that differs from its sum.
+func (l layer) writeTar(ctx context.Context, w io.Writer) error {
+	record, err := os.Open(l.recordFile())
 	if err != nil {
 		return err
 	}
@@ -97,7 +112,27 @@ func (l layer) check(ctx context.Context) error {
 		return err
 	}
 	defer files.Close()
-	return asm.WriteOutputTarStream(layerFiles{ctx, files}, storage.NewJSONUnpacker(entries), io.Discard)
+	return asm.WriteOutputTarStream(layerFiles{ctx, files}, storage.NewJSONUnpacker(entries), w)
+}
+
+// readParts returns the arguments of imagearchive.Write from the storage, or false if that has another form.
+func readParts(ctx context.Context, image Stored, omitted []string) (config []byte, parts []imagearchive.Layer, ok bool) {
+	root := podmanhost.StorageDir()
+	key := base64.StdEncoding.EncodeToString([]byte("sha256:" + image.ID))
+	config, err := os.ReadFile(filepath.Join(root, "overlay-images", image.ID, "="+key))
+	chain := layersOf(root, image.ID)
+	for _, id := range image.layers() {
+		i := slices.IndexFunc(chain, func(l layer) bool { return l.Digest == "sha256:"+id })
+		if i < 0 || !chain[i].hasRecord() {
+			return nil, nil, false
+		}
+		part := imagearchive.Layer{ID: id, Size: chain[i].Size}
+		if !slices.Contains(omitted, id) {
+			part.Copy = func(w io.Writer) error { return chain[i].writeTar(ctx, w) }
+		}
+		parts = append(parts, part)
+	}
+	return config, parts, err == nil
 }
 
 // layerFiles is a storage.FileGetter that no link of an image leads out of its folder.

@@ -24,8 +24,8 @@ import (
 // peers are the machines that hand images to each other. A copy has these steps:
 //
 //  1. The receiver asks all peers with GET ?id=ID. Each peer that has the image answers with an offer.
-//  2. The receiver sends the layers that it has with POST ?id=ID. The peer streams the output of "podman save"
-//     without these layers.
+//  2. The receiver sends the layers that it has with POST ?id=ID. The peer streams an archive of the other ones,
+//     straight from Podman's storage. If that fails, the receiver asks for the whole output of "podman save".
 //  3. The receiver unpacks the stream on the disk of Podman, and checks the ID and each layer.
 //  4. Podman pulls the image from that folder. So a stream that ends early never reaches Podman.
 type peers struct {
@@ -56,6 +56,8 @@ type offer struct {
 
 type copyRequest struct {
 	Omit []string `json:"omit"`
+	// IsWhole asks for the output of "podman save".
+	IsWhole bool `json:"whole,omitempty"`
 }
 
 // ServeImage hands the images of this machine to its peers. It checks no credentials: serve it only behind mutual TLS.
@@ -91,16 +93,19 @@ func (s *Store) send(ctx context.Context, w io.Writer, image Stored, body io.Rea
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	return s.save(ctx, image, func(archive io.Reader) error {
-		compressed, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<20))
-		if err != nil {
-			return err
-		}
-		if err := imagearchive.Thin(compressed, archive, request.Omit); err != nil {
-			return err
-		}
-		return compressed.Close()
-	})
+	compressed, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<20))
+	if err != nil {
+		return err
+	}
+	if config, layers, ok := readParts(ctx, image, request.Omit); ok && !request.IsWhole {
+		err = imagearchive.Write(compressed, config, layers)
+	} else {
+		err = s.save(ctx, image, func(archive io.Reader) error { _, err := io.Copy(compressed, archive); return err })
+	}
+	if err != nil {
+		return err
+	}
+	return compressed.Close()
 }
 
 // save passes the output of "podman save" to use.
@@ -254,9 +259,9 @@ func (s *Store) copyFromPeers(ctx context.Context, repository, id string, accept
 		if !accepts(o.Architecture) {
 			continue
 		}
-		present := storedLayers()
-		err = s.receive(ctx, o, repository, present)
-		if errors.Is(err, errRefused) && len(present) > 0 { // a layer may have gone since, or be unusable
+		err = s.receive(ctx, o, repository, storedLayers())
+		isHopeless := errors.Is(err, imagearchive.ErrNoSpace) || errors.Is(err, errSilent)
+		if err != nil && !isHopeless { // a layer may have gone since, or be unusable
 			err = s.receive(ctx, o, repository, nil)
 		}
 		if err == nil {
@@ -279,9 +284,9 @@ func (s *Store) receive(ctx context.Context, o offer, repository string, present
 	return s.add(ctx, dir, image, repository)
 }
 
-// download unpacks the image of an offer without the present layers.
+// download unpacks the image of an offer without the present layers. If these are nil, it asks for the whole.
 func (s *Store) download(ctx context.Context, o offer, dir string, present map[string]int64) (image imagearchive.Image, _ error) {
-	var request copyRequest
+	request := copyRequest{IsWhole: present == nil}
 	for _, id := range o.Layers {
 		if _, ok := present[id]; ok {
 			request.Omit = append(request.Omit, id)
@@ -293,7 +298,7 @@ func (s *Store) download(ctx context.Context, o offer, dir string, present map[s
 	}
 	streaming, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(silence, func() { cancel(fmt.Errorf("the sender was silent for %v", silence)) })
+	watchdog := time.AfterFunc(silence, func() { cancel(errSilent) })
 	defer watchdog.Stop()
 	body, err := s.peers.request(streaming, http.MethodPost, o.url, text)
 	if err != nil {
@@ -328,8 +333,7 @@ func (r watchedReader) Read(p []byte) (int, error) {
 	return r.Reader.Read(p)
 }
 
-// errRefused means that Podman has not taken an image that is complete.
-var errRefused = errors.New("podman has refused the image")
+var errSilent = fmt.Errorf("the sender was silent for %v", silence)
 
 // add hands an unpacked image to Podman, and tags it. It goes on if ctx ends, because a killed Podman leaves layers behind.
 func (s *Store) add(ctx context.Context, dir string, image imagearchive.Image, repository string) error {
@@ -350,7 +354,7 @@ func (s *Store) add(ctx context.Context, dir string, image imagearchive.Image, r
 		return err
 	}
 	if err := pullFolder(ctx, dir, nil); err != nil {
-		return fmt.Errorf("%w: %w", errRefused, err)
+		return fmt.Errorf("podman has refused the image: %w", err)
 	}
 	if found, err = s.findID(ctx, image.ID); err != nil || found.ID == "" {
 		return cmp.Or(err, fmt.Errorf("podman has given the image %.12s another ID", image.ID))
