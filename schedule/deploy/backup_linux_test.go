@@ -93,6 +93,23 @@ func TestBackupChangesSavesOnlyChangedDataAndPutsOffNoTest(t *testing.T) {
 	})
 }
 
+func TestALockPutsOffTheThinningAndNoBackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.locked(func() { p.thinFailure = restic.ErrLocked })
+		p.enableBackups()
+		p.ok(p.backUp())
+		r, err := p.reg.Repository(p.Context())
+		p.ok(err)
+		p.want(r.ThinError, "")
+
+		var before int
+		p.locked(func() { p.thinFailure, before = nil, p.thinned })
+		time.Sleep(30 * time.Minute)
+		p.locked(func() { p.want(p.thinned-before, "1") })
+	})
+}
+
 // lastBackup returns the last backup of the group.
 func (p *pools) lastBackup() (last savedBackup) {
 	p.locked(func() {

@@ -26,6 +26,8 @@ import (
 const (
 	// storeLimit is the time for a backup of the store, or for its download.
 	storeLimit = 2 * time.Hour
+	// lockPatience outlasts a long backup of another machine.
+	lockPatience = 24 * time.Hour
 
 	// StoreTag is the tag of the backups of the store, and StoreFile the file with the store. No volume has such a tag.
 	StoreTag  = "strake:store"
@@ -55,6 +57,8 @@ type storeSaver struct {
 	last      attempt
 	unchanged time.Time // of the last look that found no change
 	saved     savedImages
+	// A thinning that has met a lock is repeated alone. These are the times of its first and its last try.
+	firstLock, lastLock time.Time
 }
 
 func (k *Keeper) storeBackups(store Store) job { return (&storeSaver{Keeper: k, store: store}).step }
@@ -76,8 +80,11 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		state.Error = ""
 	}
 	isDue, withTest := s.plan(state, r, time.Since(s.unchanged) >= retryIntervals*s.Interval, s.last)
-	if !isDue || !r.IsOn() || !s.isInCharge() {
+	switch {
+	case !r.IsOn() || !s.isInCharge():
 		return nil
+	case !isDue:
+		return s.thinAgain(ctx, r)
 	}
 	begin := s.Registry.Now()
 	index, revision, err := s.store.Version(ctx)
@@ -143,11 +150,8 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 
 	var thinError string
 	errTest := b.test(ctx)
-	mayThin := !r.AppendOnly && !r.History.Drill // a prune would lock and rewrite the repository of the live cluster
-	if errTest == nil && mayThin {
-		if err := s.thin(ctx, b.repository, r.History.Name); err != nil {
-			thinError = s.reasonOf(err)
-		}
+	if errTest == nil {
+		thinError = s.tryThinning(ctx, b.repository, r)
 	}
 	if errTest == nil {
 		errTest = b.repository.Verify(ctx)
@@ -157,6 +161,41 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		conclude(now, o)
 		now.ThinError = thinError
 	}))
+}
+
+// tryThinning returns record.Repository.ThinError. A lock is an error only after lockPatience.
+func (s *storeSaver) tryThinning(ctx context.Context, repository Repository, r record.Repository) string {
+	var err error
+	if !r.AppendOnly && !r.History.Drill { // a prune would lock and rewrite the repository of the live cluster
+		err = s.thin(ctx, repository, r.History.Name)
+	}
+	isLocked := errors.Is(err, restic.ErrLocked)
+	if !isLocked {
+		s.firstLock = time.Time{}
+	} else {
+		s.lastLock = time.Now()
+		s.firstLock = cmp.Or(s.firstLock, s.lastLock)
+	}
+	if err == nil || isLocked && time.Since(s.firstLock) < lockPatience {
+		return ""
+	}
+	return s.reasonOf(err)
+}
+
+// thinAgain repeats a thinning that has met a lock.
+func (s *storeSaver) thinAgain(ctx context.Context, r record.Repository) error {
+	if s.firstLock.IsZero() || time.Since(s.lastLock) < retryIntervals*s.Interval {
+		return nil
+	}
+	repository, _, err := s.repository(ctx)
+	if err != nil {
+		return err
+	}
+	thinError := s.tryThinning(ctx, repository, r)
+	if (thinError == "") == (r.ThinError == "") {
+		return nil
+	}
+	return s.Registry.UpdateRepository(ctx, func(now *record.Repository) { now.ThinError = thinError })
 }
 
 // storeBackup is a backup of the store that the repository has.

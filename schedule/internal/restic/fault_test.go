@@ -282,3 +282,17 @@ func TestALockStaysWhileTheClocksDiffer(t *testing.T) {
 		t.Errorf("got %v after %d questions, want a thinning after 2", err, asked)
 	}
 }
+
+func TestABackupFailsIfItsFolderHasGoneMeanwhile(t *testing.T) {
+	needRestic(t)
+	r := restic.Repository{Address: emptyRepository(t), Password: "hush"}
+	go func() {
+		for locks := []string(nil); locks == nil && t.Context().Err() == nil; time.Sleep(time.Millisecond) {
+			locks, _ = filepath.Glob(r.Address + "/locks/*")
+		}
+		_ = os.Remove(r.Address + "/config") // Save would succeed otherwise
+	}()
+	if _, err := r.Save(t.Context(), "testdata", rowsAt(time.Now())); !errors.Is(err, restic.ErrUnreachable) {
+		t.Errorf("got %v, want ErrUnreachable", err)
+	}
+}

@@ -41,6 +41,8 @@ const (
 	dataLimit  = 48 * time.Hour
 	// lockLimit is the longest wait for another restic.
 	lockLimit = time.Hour
+	// thinningLimit replaces it in Thin, which can wait for another time.
+	thinningLimit = 20 * time.Second
 
 	// features keeps the device number of a clone out of the backup. Else restic stores all folders again each time.
 	features = "RESTIC_FEATURES=device-id-for-hardlinks"
@@ -51,6 +53,8 @@ var (
 	ErrUnreachable = errors.New("the repository is unreachable")
 	// ErrNoBackup means that no backup has the tag that Find looks for.
 	ErrNoBackup = errors.New("the repository has no backup")
+	// ErrLocked means that another restic has a lock. One that has died keeps it for half an hour. A retry is safe.
+	ErrLocked = errors.New("the repository is locked")
 	// ErrDamaged means that the repository has lost data. New backups there may depend on the same data.
 	ErrDamaged = errors.New("the repository is damaged")
 )
@@ -66,7 +70,8 @@ type Repository struct {
 	// it would remove a live one, and prune the data of a running backup. Default: they agree.
 	ClocksAgree func(context.Context) bool `json:"-"`
 
-	wrapper []string // runs restic, see bindCommand
+	wrapper  []string      // runs restic, see bindCommand
+	patience time.Duration // with a lock; 0 is lockLimit
 }
 
 // Check returns an error if this machine lacks restic.
@@ -153,13 +158,17 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 	if r.CacheDir != "" {
 		argv = append(argv[:len(argv)-1], "--cleanup-cache", "--cache-dir="+r.CacheDir)
 	}
-	for end := time.Now().Add(lockLimit); ; {
+	for end := time.Now().Add(cmp.Or(r.patience, lockLimit)); ; {
 		err := s.Run(ctx, limit, slices.Concat(argv, args)...)
 		if err == nil {
 			return nil
 		}
-		if !strings.Contains(err.Error(), "already locked") || time.Now().After(end) || wait.Sleep(ctx, 3*time.Second) != nil {
-			return failure(args[0], strings.TrimPrefix(err.Error(), "nice "))
+		failed := failure(args[0], strings.TrimPrefix(err.Error(), "nice "))
+		if !strings.Contains(err.Error(), "already locked") {
+			return failed
+		}
+		if time.Now().After(end) || wait.Sleep(ctx, 3*time.Second) != nil {
+			return kindError{failed, ErrLocked}
 		}
 		if r.ClocksAgree != nil && !r.ClocksAgree(ctx) {
 			continue

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -177,10 +178,26 @@ func (r Repository) backUp(ctx context.Context, dir string, s Snapshot, parent s
 	if err == nil && s.ID == "" {
 		err = errors.New("restic backup has named no snapshot")
 	}
+	if gone := r.checkFolder(); gone != nil {
+		return Snapshot{}, gone
+	}
 	if s.Lacks == nil {
 		s.Lacks = slices.Compact(slices.Sorted(slices.Values(unreadable)))
 	}
 	return s, err
+}
+
+// checkFolder fails if the repository is a folder that has gone, as after an unmount. A running restic makes the
+// folder again, and reports a success.
+func (r Repository) checkFolder() error {
+	dir := strings.TrimPrefix(r.Address, "local:")
+	if !filepath.IsAbs(dir) {
+		return nil
+	}
+	if _, err := os.Stat(filepath.Join(dir, "config")); err != nil {
+		return kindError{fmt.Errorf("the repository has gone during the backup: %w", err), ErrUnreachable}
+	}
+	return nil
 }
 
 // message is a line of "restic backup --json".

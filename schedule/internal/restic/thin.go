@@ -18,7 +18,9 @@ const forgetBatch = 500
 // Thin deletes the backups that a history does not need, and counts them, also beside an error. Of other
 // histories it deletes only the images that no backup names.
 // Most machines must agree on the time now. The policy of restic itself would go by the stamps alone.
+// It soon fails with ErrLocked while another restic works.
 func (r Repository) Thin(ctx context.Context, history string, now time.Time) (deleted int, _ error) {
+	r.patience = thinningLimit
 	all, err := r.list(ctx, dataLimit, hostFlag(history))
 	if err != nil {
 		return 0, err
