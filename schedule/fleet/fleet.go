@@ -179,6 +179,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.podman, _ = cfg.Runner.(*quadlet.Runner)
 	if f.podman != nil {
 		friend.Of(f.podman).Images().UseSpares(f.spareImages, f.reportLostImage)
+		friend.Of(f.podman).Images().ReportMends(f.reportMendedImage)
 	}
 	if cfg.Node.ShareImages {
 		f.peers = &http.Client{Transport: transport}

@@ -115,9 +115,19 @@ func (f *Fleet) reportLostImage(ctx context.Context, id string) {
 	if at < 0 {
 		return
 	}
+	f.reportImage(ctx, fmt.Sprintf("has deleted its copy of %s: its disk is full", kept[at]))
+}
+
+func (f *Fleet) reportMendedImage(ctx context.Context, name string, damage error) {
+	f.cfg.Logger.Warn("a damaged image is mended", "image", name, "damage", damage)
+	f.reportImage(ctx, "has fetched the image "+name+" again, because its files were damaged; check its disk unless it has lost power")
+}
+
+// reportImage records a sentence about this machine.
+func (f *Fleet) reportImage(ctx context.Context, text string) {
 	names, _ := f.cfg.records().Names(ctx) // without them, it is the short ID
 	e := record.Event{Kind: record.EventData, Machine: f.cfg.Machine.ID, MachineName: names.Of(f.cfg.Machine.ID)}
-	e.Text = fmt.Sprintf("%s has deleted its copy of %s: its disk is full", e.MachineName, kept[at])
+	e.Text = e.MachineName + " " + text
 	if err := f.cfg.records().RecordEvent(ctx, e); err != nil {
 		f.cfg.Logger.Warn("failed to record an event", "event", e.Text, "err", err)
 	}

@@ -169,7 +169,7 @@ func TestDamagedImagesAreMendedAndARestoreSurvivesAPowerCut(t *testing.T) {
 	run(t, s.machines[holder], damage)
 	s.powerOff(holder)
 	s.powerOn(holder)
-	transcript(t, s.machines[holder], isSound)
+	transcript(t, s.machines[holder], isSound+"\n$ eventually fleetctl events\nhas fetched the image .* again, because its files were damaged")
 
 	t.Log("the image of the running service is damaged")
 	run(t, s.machines[source], damage+"; podman kill app-web-1")

@@ -41,8 +41,9 @@ type Store struct {
 	readBackup func(ctx context.Context, id string, use func(io.Reader) error) error // may be nil
 	listSpares func(context.Context) ([]string, error)                               // may be nil
 	reportLoss func(ctx context.Context, id string)
-	measure    func() (imagearchive.Space, error) // the disk of the images
-	freeing    sync.Mutex                         // one goroutine at a time gives up images
+	reportMend func(ctx context.Context, name string, damage error) // may be nil
+	measure    func() (imagearchive.Space, error)                   // the disk of the images
+	freeing    sync.Mutex                                           // one goroutine at a time gives up images
 
 	buildTurn chan struct{} // full during a build and a sweep of its cache
 

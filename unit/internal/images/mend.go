@@ -40,7 +40,15 @@ func (s *Store) Mend(ctx context.Context, use podman.ImageUse, image unit.Image,
 	if err := s.replace(ctx, damaged, use, image, o.Login); err != nil {
 		return fmt.Errorf("the image %s (%.12s) is damaged on this machine: %w; it cannot be fetched again: %w", use.Name, image.ID, damage, err)
 	}
+	if s.reportMend != nil {
+		s.reportMend(ctx, use.Name, damage)
+	}
 	return nil
+}
+
+// ReportMends sets the function that learns of each image that Mend has fetched again. Call it before all other methods.
+func (s *Store) ReportMends(report func(ctx context.Context, name string, damage error)) {
+	s.reportMend = report
 }
 
 // findDamage returns the damaged layers of an image, and the first damage. The caller holds s.mending.
