@@ -51,3 +51,15 @@ func (r *rollouts) awaitsNext(u record.Unit, other string) bool {
 	}
 	return u.Profile.Compose.Awaits(other)
 }
+
+// describeFault blames the machine of an awaited unit if that is lost.
+func (r *rollouts) describeFault(o depends.Obstacle) string {
+	other, _ := r.cache.Unit(o.Unit)
+	switch {
+	case other.Machine != "" && !r.isUp(other.Machine):
+		return o.Unit + " is on " + r.layout.MachineName(other.Machine) + ", which is down"
+	case r.layout.IsHomeDown(o.Unit):
+		return o.Unit + " has no machine: " + r.whyUnplaced(o.Unit)
+	}
+	return o.Unit + " " + string(o.Reason)
+}

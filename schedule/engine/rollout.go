@@ -306,7 +306,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []record.Unit, unav
 		case !isFetched:
 			return nil // the units keep their order
 		case awaited.IsFault():
-			return r.failGroup(ctx, u, group, "", "not replaced, because "+awaited.Unit+" "+string(awaited.Reason))
+			return r.failGroup(ctx, u, group, "", "not replaced, because "+r.describeFault(awaited))
 		case forJob != "":
 			next.Message = forJob
 		case awaited.IsSet() && !r.mayFollowNow(u, f):

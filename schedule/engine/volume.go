@@ -129,7 +129,7 @@ func (r *rollouts) startOnCopy(ctx context.Context, m record.Move, w *phaseWatch
 	case kind == procedure.CopyPool && r.isUp(m.From) && r.isUp(m.To):
 		m = beginWayBack(m)
 	default:
-		m.Message += fmt.Sprintf("; the data stays there, because it may have changed. To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, r.layout.MachineName(m.From))
+		m.Message += procedure.DataStays + fmt.Sprintf(" To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, r.layout.MachineName(m.From))
 	}
 	return m, err
 }

@@ -102,6 +102,8 @@ type KeptData struct {
 	End *Update `json:"end,omitempty"`
 	// ReplacedBy is the application whose data has taken its place, see RestoreSource. The status does not report such data.
 	ReplacedBy ApplicationName `json:"replacedBy,omitempty"`
+	// IsCopy is true for the last copy of data whose original was out of reach. It may lack the last writes.
+	IsCopy bool `json:"copy,omitempty"`
 	// IsMissing is true while the pool of its machine lacks the snapshot, as after the loss of a disk.
 	IsMissing bool `json:"missing,omitempty"`
 }

@@ -343,7 +343,7 @@ func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 
 	c.Detail = obstacle.Error()
 	for _, h := range g.Holders {
-		if h.Filling && h.Error == "" && j.isInReach(h.Machine) {
+		if h.Filling && h.Error == "" && j.isInReach(h.Machine) && j.layout.Groups.WithID(g.ID).Fault == "" {
 			c.Detail += "; a new copy is on its way to " + j.Overview.MachineName(h.Machine)
 		}
 	}

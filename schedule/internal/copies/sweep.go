@@ -134,9 +134,9 @@ func (s sweep) visit(ctx context.Context, o subvolume) error {
 	case f == becomesLive:
 		return s.Disk.Rename(o.name, epoch.Live(s.g.ID, o.epoch))
 	case f == becomesKept:
-		return s.keepOrphan(o)
+		return s.keepOrphan(ctx, o)
 	case f == getsRecord:
-		return s.report(ctx, s.g, o)
+		return s.report(ctx, s.g, o, false)
 	case f == isTrimmed:
 		return s.dropOthers(ctx, s.g)
 	case f == isRetired:
@@ -212,12 +212,15 @@ func (s sweep) isInUse(o subvolume) (isUsed bool) {
 }
 
 // keepOrphan waits for one interval, see sweep.orphans.
-func (s sweep) keepOrphan(o subvolume) error {
+func (s sweep) keepOrphan(ctx context.Context, o subvolume) error {
 	s.orphans[o.name] = cmp.Or(s.orphans[o.name], time.Now())
 	if time.Since(s.orphans[o.name]) < s.Interval {
 		return nil
 	}
-	return s.Disk.Rename(o.name, o.as("kept"))
+	if err := s.Disk.Rename(o.name, o.as("kept")); err != nil {
+		return err
+	}
+	return s.report(ctx, s.g, parse(o.as("kept")), true)
 }
 
 // isMoving reports whether an unfinished move of the group leads to an epoch, or to any if that is empty.
@@ -307,12 +310,13 @@ func (k *Keeper) keep(ctx context.Context, g record.VolumeGroup, live string) (s
 	if err != nil {
 		return "", err
 	}
-	return name, k.report(ctx, g, parse(name))
+	return name, k.report(ctx, g, parse(name), false)
 }
 
 // report records kept data. It completes the record of a fail-over, if there is one.
-func (k *Keeper) report(ctx context.Context, g record.VolumeGroup, s subvolume) error {
+func (k *Keeper) report(ctx context.Context, g record.VolumeGroup, s subvolume, isCopy bool) error {
 	kept, err := k.describeKept(fmt.Sprint(s.epoch, "-", s.version), s)
+	kept.IsCopy = isCopy
 	if err != nil || transition.HasKept(g, s.name) {
 		return err
 	}

@@ -64,3 +64,6 @@ func Maintains(m record.Move, machine string) bool {
 func Locks(m record.Move, volume, machine string) bool {
 	return !m.Finished() && m.Phase != record.MoveRequested && m.Group.Dir == "" && m.Carries(volume) && (machine == m.From || machine == m.To) && machine != m.Site()
 }
+
+// DataStays begins the end of the message of a failed move whose data is still on its target.
+const DataStays = "; the data stays there, because it may have changed."

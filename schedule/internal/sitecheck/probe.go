@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"strings"
 	"syscall"
 	"time"
@@ -149,7 +150,7 @@ func hostOf(site unit.Frontend) string { return strings.Replace(site.Host, "*", 
 func describe(ctx context.Context, err error) string {
 	errno, isErrno := errors.AsType[syscall.Errno](err)
 	switch {
-	case ctx.Err() != nil, errors.Is(err, context.DeadlineExceeded):
+	case ctx.Err() != nil, errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		return "timeout"
 	case isErrno:
 		return errno.Error()

@@ -41,6 +41,9 @@ func keptNotice(l *layout.Layout, k record.KeptData) record.Finding {
 		Advice: fmt.Sprintf("To look at it: fleetctl volume restore %s --kept %s --to DIR\n  To delete it: fleetctl volume forget --kept %[2]s",
 			wording.ShellWord(volume), k.Name),
 	}
+	if k.IsCopy {
+		n.Text += "; it is a copy that lacks all later writes, because the original is lost or out of reach"
+	}
 	if !k.LostAfter.IsZero() {
 		n.Code = code.WritesLost
 		n.Problem = true

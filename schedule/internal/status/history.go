@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -29,7 +31,8 @@ func recentWork(l *layout.Layout, u record.UnitSummary, past histories, now time
 		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often", cmp.Or(m.Message, "it has failed on each machine"))
 	}
 	if m := u.LastMove(record.MoveDrain); u.IsSentBack() && m.Units[0] == u.Name && l.Machines[m.From].State == schedule.Draining {
-		warn(code.UnitNotDrained, "Drain again when it can work elsewhere. See: fleetctl cat "+u.Name, "stays on "+l.MachineName(m.From), m.Message)
+		reason, _, _ := strings.Cut(m.Message, procedure.DataStays) // the unit is back, and so is its data
+		warn(code.UnitNotDrained, "Drain again when it can work elsewhere. See: fleetctl cat "+u.Name, "stays on "+l.MachineName(m.From), reason)
 	}
 	if m := u.LastMove(record.MoveReturn); m.Phase == record.MoveFailed && !m.Dismissed && m.Units[0] == u.Name {
 		warn(code.UnitNotReturned, journal, "could not return to "+l.MachineName(m.To)+" after its drain", m.Message)
