@@ -238,6 +238,7 @@ type watcher struct {
 
 // watch reports the progress of a committed release until its units and the given sites work.
 func (p *Plan) watch(ctx context.Context, c *api.Client, committed record.Release, sites []unit.Frontend, o WaitOptions) error {
+	o.release = committed
 	o.report(Event{Release: &committed})
 	for _, s := range p.Secrets {
 		o.report(Event{Secret: &s})

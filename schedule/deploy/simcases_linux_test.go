@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -181,6 +183,7 @@ func TestTheLastCopyOfDataThatARestoreHasReplacedIsKept(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.play(round{s.restoreShop(), []strike{hit("lost disk", "source", "restore starting", time.Minute)}})
 		s.locked(func() { s.want(s.needsPerson, "true") })
+		s.want(s.keptNews, `(?s).*keeps unused data as .*it is a copy that lacks all later writes.*`)
 	})
 }
 
@@ -253,4 +256,25 @@ func TestAFullDiskKeepsNoUnitOfAFailedRelease(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestADeployEndsAlthoughItsServerDoesNotReachTheUnits(t *testing.T) {
+	simulateCase(t, 2, func(s *simulation) {
+		c := s.deployGood()
+		apply, begin := c.run, time.Now()
+		c.run = func(ctx context.Context, client *api.Client) error {
+			err := apply(ctx, client)
+			if err != nil || time.Since(begin) > 2*time.Minute {
+				s.Errorf("got %v after %v, want a success while the link is bad", err, time.Since(begin))
+			}
+			return err
+		}
+		roles := s.cast()
+		s.fixedEntry = s.members[slices.IndexFunc(s.members, func(id string) bool { return id != roles["source"] && id != roles["leader"] })]
+		k := hit("cut link", "source", standIn, 5*time.Minute)
+		k.harm = func(s *simulation, b blow) {
+			s.cutLink(blow{machine: b.machine, other: s.fixedEntry, duration: b.duration})
+		}
+		s.play(round{c, []strike{k}})
+	})
 }

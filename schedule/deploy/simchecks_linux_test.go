@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -47,6 +48,7 @@ type books struct {
 	steady   time.Time // the last answer at least steadyTime after that
 	excused  time.Time // until then the site has had a reason to be down
 
+	keptNews      string // the status before the operator has deleted the kept data of the last round
 	roundBegin    time.Time
 	oldPoints     []record.KeptData // at that time
 	releases      int               // likewise
@@ -75,7 +77,7 @@ func (s *simulation) serve(on string) {
 
 func (s *simulation) beginRound() {
 	g := s.shopGroup()
-	entry := s.pick(s.members...)
+	entry := cmp.Or(s.fixedEntry, s.pick(s.members...))
 	s.locked(func() {
 		s.entry = entry
 		s.roundBegin = time.Now()
@@ -288,6 +290,7 @@ func (s *simulation) checkRound(c command, result error) {
 	s.checkVersion(c, result)
 	s.checkRows(c)
 	s.checkPoints(c)
+	s.keptNews = listFindings(s.findings())
 	for _, g := range s.cache.VolumeGroups() {
 		for _, k := range g.Kept {
 			if k.Update == nil && !s.Failed() {

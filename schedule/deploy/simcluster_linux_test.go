@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
@@ -125,6 +126,7 @@ func (s *simulation) addHost(cfg *agent.Config) {
 	})
 	s.hosts[id] = h
 	sources := backend.Sources{Images: s.world, Backups: backupsOf{s.keepers[id]}, Sizes: s.keepers[id], Findings: findingsOf{s, reg, id}}
+	sources.Outdated = window{s, id}.findSilent
 	server, err := api.NewServer(api.ServerConfig{Registry: cfg.Registry, Backend: sources})
 	s.ok(err)
 	keep := s.beside
@@ -241,6 +243,17 @@ func (w window) ProbeFrom(ctx context.Context, machine string, p sitecheck.Probe
 		return sitecheck.Result{}, errCut
 	}
 	return p.Run(sockets.WithNetwork(ctx, window{w.s, machine})), ctx.Err()
+}
+
+// findSilent is an outdated.Source.
+func (w window) findSilent(context.Context) (map[string]string, error) {
+	silent := map[string]string{}
+	for _, m := range w.s.cache.Machines() {
+		if !w.s.asks(w.id, m.ID) {
+			silent[m.ID] = outdated.Silent
+		}
+	}
+	return silent, nil
 }
 
 // monitors returns those of the daemons that answer.

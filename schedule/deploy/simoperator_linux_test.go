@@ -29,11 +29,12 @@ const (
 
 // shop has what the operator knows.
 type shop struct {
-	latest    int         // the last version that anyone has written
-	running   int         // the version at the end of the last round
-	versions  map[int]int // by the number of a release that has worked
-	neighbour *application
-	isClosed  bool // the operator has destroyed the shop
+	latest     int         // the last version that anyone has written
+	running    int         // the version at the end of the last round
+	versions   map[int]int // by the number of a release that has worked
+	neighbour  *application
+	isClosed   bool   // the operator has destroyed the shop
+	fixedEntry string // the machine that the client asks; "" for a random one
 }
 
 // versionOf returns the version of a file of the shop.

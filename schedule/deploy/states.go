@@ -54,8 +54,10 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...rec
 
 // isOutdated reports whether a machine of the unit has not confirmed its state.
 func isOutdated(u api.UnitStatus) bool {
-	return slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Cause == record.CauseOutdated })
+	return slices.ContainsFunc(u.Verdicts, isOutdatedVerdict)
 }
+
+func isOutdatedVerdict(v record.Verdict) bool { return v.Cause == record.CauseOutdated }
 
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].
 func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {

@@ -26,6 +26,8 @@ type WaitOptions struct {
 	Grace time.Duration
 	// Report gets the progress. Default: no reports.
 	Report func(Event)
+
+	release record.Release // whose success answers for the units that the server cannot ask
 }
 
 // Event is a step of a deployment. One field is set.
@@ -54,6 +56,11 @@ func (o WaitOptions) report(e Event) {
 	if o.Report != nil {
 		o.Report(e)
 	}
+}
+
+func (o WaitOptions) hasSucceeded(s api.Status) bool {
+	present := s.Releases[o.release.Application]
+	return o.release.Number != 0 && present.Number >= o.release.Number && present.State == record.ReleaseSucceeded
 }
 
 func (o WaitOptions) graceOf(u record.Unit) time.Duration {
@@ -147,7 +154,11 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 			if g.hasPassedRestart(s) {
 				g.grace = 0
 			}
-			waiting = append(waiting, g.observe(start, status.Units[g.Name])...)
+			u := s.Units[g.Name]
+			if o.hasSucceeded(s) {
+				u.Verdicts = slices.DeleteFunc(slices.Clone(u.Verdicts), isOutdatedVerdict)
+			}
+			waiting = append(waiting, g.observe(start, u)...)
 		}
 		names := map[string]bool{}
 		for _, e := range waiting {
@@ -172,6 +183,9 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		errs = append(errs, &UnitError{Unit: f.Unit, Verdict: f.Verdict, After: f.After, machine: names.Of(f.Verdict.Machine)})
 	}
 	for _, g := range goals {
+		if verdicts := status.Units[g.Name].Verdicts; o.hasSucceeded(status) && slices.ContainsFunc(verdicts, isOutdatedVerdict) {
+			o.report(Event{Warning: &Warning{File: g.Name, Text: "it has passed its trial, but this server does not reach its machine; see: strake status"}})
+		}
 		if why := status.Units[g.Name].NoStandby; why != "" {
 			o.report(Event{Warning: &Warning{File: g.Name, Text: "no second machine can take it: " + why}})
 		}
