@@ -24,7 +24,7 @@ import (
 	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
-var comparedRelease = flag.String("release", lastRelease, "commit that TestMeasureADeploy measures, too; empty for none")
+var comparedRelease = flag.String("release", lastRelease, "commit that the comparisons measure, too; empty for none")
 
 // The rows of TestMeasureADeploy.
 const (

@@ -128,19 +128,21 @@ func (sch scheduler) measureContainers(t *testing.T) []string {
 // measureMachines returns the idle CPU time of all processes of a machine, and the sum of their shares of memory.
 func (s *site) measureMachines() []string {
 	time.Sleep(*measure)
-	microseconds := func(_ int, m *machinelab.Machine) float64 {
-		pid, _ := m.PID() // the file is missing if it is off
-		stat, err := os.ReadFile(fmt.Sprint("/proc/", pid, "/root/sys/fs/cgroup/cpu.stat"))
-		ok(s.T, err)
-		return number(s.T, strings.Fields(string(stat))[1])
-	}
-	before, start := s.each(microseconds), time.Now()
+	before, start := s.each(func(_ int, m *machinelab.Machine) float64 { return machineSeconds(s.T, m) }), time.Now()
 	time.Sleep(*measure)
 	cpu := s.each(func(i int, m *machinelab.Machine) float64 {
-		return (microseconds(i, m) - before[i]) / float64(time.Since(start).Microseconds()) * 100
+		return (machineSeconds(s.T, m) - before[i]) / time.Since(start).Seconds() * 100
 	})
 	memory := s.each(func(_ int, m *machinelab.Machine) float64 {
 		return number(s.T, run(s.T, m, `cat /proc/[0-9]*/smaps_rollup 2>/dev/null | awk '$1 == "Pss:" { n += $2 } END { print n }'`)) * 1024 / 1e6
 	})
 	return []string{spread(cpu, "%.2f", "% of a core"), spread(memory, "%.0f", "MB")}
+}
+
+// machineSeconds returns the CPU time of all processes of a machine.
+func machineSeconds(t *testing.T, m *machinelab.Machine) float64 {
+	pid, _ := m.PID() // the file is missing if it is off
+	stat, err := os.ReadFile(fmt.Sprint("/proc/", pid, "/root/sys/fs/cgroup/cpu.stat"))
+	ok(t, err)
+	return number(t, strings.Fields(string(stat))[1]) / 1e6
 }
