@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // fleetSection is the name of the section with the placement options. systemd
@@ -317,6 +318,11 @@ type optionReader struct {
 	file     *File
 	warnings []Warning
 	err      *OptionError // the error with the lowest line number so far
+
+	// These fields keep the cost of a file with many routes linear.
+	parts     podman.Bundle
+	container *containerFacts
+	frontends map[Frontend]bool
 }
 
 // value is one value of an option. It is already split, and its specifiers are
@@ -627,7 +633,7 @@ func (r *optionReader) once() bool {
 	if len(list) == 0 || r.disabled("Once") {
 		return false
 	}
-	main := bundleOf(string(r.name), r.file).Parts[0]
+	main := r.bundle().Parts[0]
 	if restart := main.Value("Service", "Restart"); main.Value("Service", "Type") != "oneshot" || restart != "" && restart != "no" {
 		r.fail(list[len(list)-1], "needs Type=oneshot and no Restart= in [Service]")
 	}

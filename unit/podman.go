@@ -22,7 +22,7 @@ func (r *optionReader) podman(o *Options) {
 		}
 		return
 	}
-	b := bundleOf(string(r.name), r.file)
+	b := r.bundle()
 	version, memory := "", int64(0)
 	for _, part := range b.Parts {
 		version = max(version, podmanVersions[path.Ext(part.Name)])
@@ -45,6 +45,14 @@ func (r *optionReader) podman(o *Options) {
 	if i >= 0 && !o.Global && len(r.values([]string{"Pin"})) == 0 {
 		o.PinFirst, o.LocalVolume = true, volumes[i].Source
 	}
+}
+
+// bundle returns the result of bundleOf, which it computes once.
+func (r *optionReader) bundle() podman.Bundle {
+	if r.parts.Parts == nil {
+		r.parts = bundleOf(string(r.name), r.file)
+	}
+	return r.parts
 }
 
 // bundleOf returns a unit with its bundled files. A unit that is no Quadlet file has one part.

@@ -105,9 +105,12 @@ func (r *optionReader) addRoute(o *Options, route Route) error {
 		return err
 	case r.takesOwnPort(o, route):
 		return fmt.Errorf("takes port %d on all machines, so the unit must listen on another one", route.Port)
-	case slices.ContainsFunc(o.Routes, func(other Route) bool { return other.Frontend == route.Frontend }):
+	case r.frontends[route.Frontend]:
 		return errors.New("occurs twice")
+	case r.frontends == nil:
+		r.frontends = map[Frontend]bool{}
 	}
+	r.frontends[route.Frontend] = true
 	o.Routes = append(o.Routes, route)
 	if route.Target != 0 && !route.Private {
 		o.Ports = appendNew(o.Ports, Port{Number: route.Target})
@@ -138,8 +141,7 @@ func (r *optionReader) findOnMachine(o *Options, route Route) error {
 // findInContainer completes the route of a container or pod. Its target is private unless the machine has it
 // on an address other than loopback.
 func (r *optionReader) findInContainer(o *Options, route *Route) error {
-	b := bundleOf(string(r.name), r.file)
-	ports := slices.DeleteFunc(r.containerPorts(b), func(p ContainerPort) bool { return p.Port.UDP })
+	ports := r.containerFacts().tcpPorts
 	switch {
 	case route.Target != 0:
 	case len(ports) == 1:
@@ -174,7 +176,7 @@ func (r *optionReader) takesOwnPort(o *Options, route Route) bool {
 
 // hasOpenPorts reports whether the ports of a template depend on the instance.
 func (r *optionReader) hasOpenPorts() bool {
-	main := bundleOf(string(r.name), r.file).Parts[0]
+	main := r.bundle().Parts[0]
 	ports := slices.Concat(texts(r.values([]string{"Ports"})), main.All("PublishPort"), r.file.Values("Socket", "ListenStream"))
 	if ports == nil {
 		ports = main.All("ExposeHostPort")
@@ -182,13 +184,28 @@ func (r *optionReader) hasOpenPorts() bool {
 	return strings.Contains(strings.Join(ports, ""), "%")
 }
 
-func (r *optionReader) usesHostNetwork() bool {
-	return slices.Contains(podman.Words(bundleOf(string(r.name), r.file).Parts[0].All("Network", "--network", "--net")...), "host")
+func (r *optionReader) usesHostNetwork() bool { return r.containerFacts().usesHostNetwork }
+
+// containerFacts is what each route asks of its container.
+type containerFacts struct {
+	usesHostNetwork bool
+	tcpPorts        []ContainerPort
+}
+
+func (r *optionReader) containerFacts() containerFacts {
+	if r.container == nil {
+		b := r.bundle()
+		r.container = &containerFacts{
+			usesHostNetwork: slices.Contains(podman.Words(b.Parts[0].All("Network", "--network", "--net")...), "host"),
+			tcpPorts:        slices.DeleteFunc(r.containerPorts(b), func(p ContainerPort) bool { return p.Port.UDP }),
+		}
+	}
+	return *r.container
 }
 
 // isOnLoopback reports whether only the machine itself can reach a published port.
 func (r *optionReader) isOnLoopback(port uint16) (only bool) {
-	for _, text := range bundleOf(string(r.name), r.file).Parts[0].All("PublishPort") {
+	for _, text := range r.bundle().Parts[0].All("PublishPort") {
 		host, _, _ := cutLast(r.expand(text), ":")
 		if a, err := netip.ParseAddrPort(host); err == nil && a.Port() == port && a.Addr().IsLoopback() {
 			only = true

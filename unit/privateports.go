@@ -60,7 +60,7 @@ func (r *optionReader) privatePorts(o *Options) {
 	if len(r.newValues("PrivatePorts")) == 0 || r.disabled("PrivatePorts") {
 		return
 	}
-	b := bundleOf(string(r.name), r.file)
+	b := r.bundle()
 	all := r.containerPorts(b)
 	var served []Port // of the container; a route makes each a site or a database
 	var needed []Port // of the machine; their routes cannot have a private target

@@ -129,7 +129,7 @@ func (v Volume) Overlaps(name string) bool {
 // ProfileOf returns the profile of a unit. It ignores invalid values, as systemd does.
 func ProfileOf(name string, f *File) Profile {
 	r := optionReader{name: Name(name), file: f}
-	b := bundleOf(name, f)
+	b := r.bundle()
 	main := b.Parts[0]
 	p := Profile{Service: main.Service(), Networks: networksOf(b)}
 	p.Podman, p.PodmanSetting = featureVersion(b)
@@ -294,8 +294,8 @@ func (r *optionReader) volumes(b podman.Bundle, withState bool) (volumes []Volum
 	}
 	// A folder that no unit writes travels with the unit.
 	return slices.DeleteFunc(slices.Clone(volumes), func(v Volume) bool {
-		isWritten := slices.ContainsFunc(volumes, func(w Volume) bool { return !w.ReadOnly && w.Overlaps(v.Name) })
-		return v.IsFolder() && !isWritten && named[v.Source] == ""
+		writes := func(w Volume) bool { return !w.ReadOnly && w.Overlaps(v.Name) }
+		return v.IsFolder() && named[v.Source] == "" && !slices.ContainsFunc(volumes, writes)
 	}), shares
 }
 

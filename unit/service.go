@@ -184,7 +184,7 @@ var containerCommand = regexp.MustCompile(`\b(docker|podman)([ -]compose\b|\s+(c
 
 // escapesKill returns why processes of the unit may be outside of its control group, or outlive it.
 func (r *optionReader) escapesKill() string {
-	for _, part := range bundleOf(string(r.name), r.file).Parts {
+	for _, part := range r.bundle().Parts {
 		command := strings.Join(part.Values("Service", "ExecStart"), " ")
 		switch mode := part.Value("Service", "KillMode"); {
 		case r.name.Suffix() == ".kube":

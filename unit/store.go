@@ -21,7 +21,7 @@ func (r *optionReader) store(o Options) StoreAccess {
 		return StoreOpen
 	case r.disabled("Store"), o.Once:
 		return StoreClosed
-	case bundleOf(string(r.name), r.file).MayUseHostNetwork():
+	case r.bundle().MayUseHostNetwork():
 		return StoreUnstated
 	}
 	return StoreClosed

@@ -72,9 +72,10 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		for _, r := range u.Options.Routes {
 			if r.Addr.IsValid() && !traffic.HasSubnet(o.Machines, r.Addr) {
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Expose", r.Addr.String(), "no client can reach "+r.Addr.String()+": it is in the subnet of no machine"))
-			} else if r.Host != "" && !hasHTTPS {
-				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Host", "", "no client can reach the unit until you run strake https"))
 			}
+		}
+		if !hasHTTPS && slices.ContainsFunc(u.Options.Routes, func(r unit.Route) bool { return r.Host != "" }) {
+			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Host", "", "no client can reach the unit until you run strake https"))
 		}
 		if u.Options.AtMostOnce > 0 && len(o.Machines) == 2 {
 			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("AtMostOnce", "", "with two machines and no witness, the unit stops when either machine fails"))

@@ -183,5 +183,5 @@ var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
 func HasDockerVolume(u record.Unit) bool {
 	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
 	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
-	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
+	return !u.Profile.Compose.IsSet() && slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
 }

@@ -47,13 +47,22 @@ type Bundle struct {
 	Parts []Part            // the file itself, then the others
 	Files map[string]string // texts by name
 	Owner string            // the user in Owner=; "" for root
+
+	index map[reference]int // of the first part that a reference means
 }
+
+// reference is the file or the name in Podman of a part, with the suffix of its file.
+type reference struct{ name, suffix string }
 
 // NewBundle merges the drop-ins. The callback parses a Quadlet file or drop-in.
 func NewBundle(name string, main []Option, files map[string]string, parse func(text string) []Option) Bundle {
 	names := slices.Sorted(maps.Keys(files))
+	inFolders := slices.DeleteFunc(slices.Clone(names), func(file string) bool { return !strings.Contains(file, ".d/") })
 	dropIns := func(unit string) (options []Option) {
-		for _, file := range DropIns(unit, names) {
+		if len(inFolders) == 0 {
+			return nil
+		}
+		for _, file := range DropIns(unit, inFolders) {
 			options = append(options, parse(files[file])...)
 		}
 		return options
@@ -89,15 +98,20 @@ func NewBundle(name string, main []Option, files map[string]string, parse func(t
 			}
 		}
 	}
+	b.index = map[reference]int{}
+	for i, p := range slices.Backward(b.Parts) {
+		if !p.HasContainers() {
+			b.index[reference{p.Name, path.Ext(p.Name)}] = i
+			b.index[reference{p.PodmanName(), path.Ext(p.Name)}] = i
+		}
+	}
 	return b
 }
 
 // find returns the volume or network that a reference means: its file, or its name in Podman.
 func (b Bundle) find(ref, suffix string) (p Part, name string) {
-	for _, p := range b.Parts {
-		if path.Ext(p.Name) == suffix && (p.Name == ref || p.PodmanName() == ref) {
-			return p, p.PodmanName()
-		}
+	if i, ok := b.index[reference{ref, suffix}]; ok {
+		return b.Parts[i], b.Parts[i].PodmanName()
 	}
 	if p.Name = ref; path.Ext(ref) == suffix {
 		return p, p.PodmanName()

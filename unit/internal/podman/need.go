@@ -39,13 +39,13 @@ var (
 	registryImage = regexp.MustCompile(`^\w[\w.:/@-]*$`)
 	otherSource   = regexp.MustCompile(`^(dir|oci|oci-archive|docker-archive|docker-daemon|containers-storage|sif):`)
 	// otherImage matches the settings with which a name may mean another image than it does for root.
-	otherImage = regexp.MustCompile(`^\w+\.(GlobalArgs|ContainersConfModule|AllTags|Arch|OS|Variant)=|` +
-		`^Service\.(ExecStart|.*User|Root.*|PAMName)=|^Service\.Environment=.*CONTAINERS_|` +
-		`^Service\.Exec(Condition|StartPre)=.*(podman|buildah|skopeo)\s.*\b(build|bud|load|import|tag|copy)\s|` +
-		`^\w+\.PodmanArgs=.*--(arch|os|variant|platform|rootfs|build|context-dir|all-tags)(=|\s|$)`)
+	otherImage = regexp.MustCompile(`^(\w+\.(GlobalArgs|ContainersConfModule|AllTags|Arch|OS|Variant)=|` +
+		`Service\.(ExecStart|.*User|Root.*|PAMName)=|Service\.Environment=.*CONTAINERS_|` +
+		`Service\.Exec(Condition|StartPre)=.*(podman|buildah|skopeo)\s.*\b(build|bud|load|import|tag|copy)\s|` +
+		`\w+\.PodmanArgs=.*--(arch|os|variant|platform|rootfs|build|context-dir|all-tags)(=|\s|$))`)
 	// ownPull matches the settings with which the start may succeed where a pull has failed.
-	ownPull = regexp.MustCompile(`^(\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
-		`^Service\.Environment=.*(AUTH|(?i:proxy))|^\w+\.PodmanArgs=.*(\$|--signature-policy)`)
+	ownPull = regexp.MustCompile(`^((\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
+		`Service\.Environment=.*(AUTH|(?i:proxy))|\w+\.PodmanArgs=.*(\$|--signature-policy))`)
 	awaitsPath = regexp.MustCompile(`^Unit\.Condition(Path|File|Directory)\w+=[/%]`)
 	// makesPaths matches the settings that may create any path. Those that makesFolders matches do no more than that.
 	makesPaths   = regexp.MustCompile(`^Service\.Exec(Condition|StartPre)=`)
@@ -56,8 +56,10 @@ var (
 func (p Part) match(accepts func(string) bool) string {
 	for _, o := range slices.Concat(p.Options, p.Overrides) {
 		text := o.Text()
-		if found, rest := CutFlags(text, "--entrypoint"); o.Name == "PodmanArgs" && found != nil {
-			text = Quote(rest...) // the flags and variables of a command are not Podman's
+		if o.Name == "PodmanArgs" {
+			if found, rest := CutFlags(text, "--entrypoint"); found != nil {
+				text = Quote(rest...) // the flags and variables of a command are not Podman's
+			}
 		}
 		if accepts(o.Section + "." + o.Name + "=" + text) {
 			return o.Name
