@@ -324,7 +324,7 @@ func (h *host) Sync(_ context.Context, _ overlay.Lease, peers []overlay.Lease) (
 }
 
 func peerName(l overlay.Lease) string {
-	return fmt.Sprintf("%v via %v %s", l.Subnet, l.Attributes.PublicIP, l.Attributes.BackendData)
+	return fmt.Sprintf("%v via %v %s", l.Subnet, l.Attributes.PublicIP, []byte(l.Attributes.BackendData))
 }
 
 func macData(mac string) json.RawMessage {

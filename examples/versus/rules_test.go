@@ -17,6 +17,12 @@ type rule struct {
 	used    bool
 }
 
+func keepOpen(_ step, etcd, strake *answer) bool {
+	changed := strake.close && !etcd.close
+	strake.close = etcd.close
+	return changed
+}
+
 func rules() []*rule {
 	return []*rule{
 		{
@@ -63,11 +69,13 @@ func rules() []*rule {
 			name:    "too much closes",
 			reason:  "Strake closes the connection after it has rejected a body as too large",
 			applies: func(q step) bool { return len(q.body) > 10<<20 },
-			change: func(_ step, a, b *answer) bool {
-				changed := b.close && !a.close
-				b.close = a.close
-				return changed
-			},
+			change:  keepOpen,
+		},
+		{
+			name:    "CONNECT closes",
+			reason:  "Strake closes the connection after a CONNECT, because the next bytes may be meant for a tunnel",
+			applies: func(q step) bool { return q.method == http.MethodConnect },
+			change:  keepOpen,
 		},
 		{
 			name:    "version",

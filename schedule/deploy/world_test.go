@@ -100,6 +100,7 @@ func (c *wallClocks) read(id string) time.Time {
 
 func simulate(t *testing.T, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Second) }) // net/http lingers after a request whose body was not read
 		store := memory.New()
 		defer store.Close()
 		w := &world{

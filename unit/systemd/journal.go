@@ -10,7 +10,6 @@ import (
 	"iter"
 	"math"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/unit"
@@ -93,7 +92,7 @@ const sizeLength = 8
 func splitFields(data []byte, atEOF bool) (advance int, field []byte, _ error) {
 	end := bytes.IndexByte(data, '\n')
 	if end > 0 && bytes.IndexByte(data[:end], '=') < 0 {
-		if strings.Trim(string(data[:end]), "ABCDEFGHIJKLMNOPQRSTUVWXYZ_0123456789") != "" {
+		if bytes.ContainsFunc(data[:end], isNoKeyLetter) {
 			return 0, nil, errors.New("journalctl has printed no entry, but " + strconv.Quote(string(data[:min(end, 80)])))
 		}
 		rest := data[end+1:]
@@ -123,3 +122,5 @@ func cutField(field []byte) (key, value []byte) {
 		return field[:i], field[i+1+sizeLength:]
 	}
 }
+
+func isNoKeyLetter(r rune) bool { return r != '_' && (r < 'A' || r > 'Z') && (r < '0' || r > '9') }

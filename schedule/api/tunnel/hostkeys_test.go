@@ -69,8 +69,10 @@ func TestDialReadsTheKnownHostsOfOpenSSH(t *testing.T) {
 		{"certificate, but no authority", certified, "", "asks"},
 		{"known key beside another authority", certified, "@cert-authority * OTHER\nHOST KEY\n", ""},
 		{"stored certificate", certified, "HOST CERT\n", ""},
-		{"bad line", plain, "HOST KEY\n\nelsewhere no key\n", "FILE:3: "},
-		{"bad line beside fleet's IPv6 address", plain, "[::2] KEY\n@unknown * KEY\n", "FILE:2: "},
+		{"bad line, which OpenSSH skips, too", plain, "HOST KEY\n\nelsewhere no key\n", ""},
+		{"bad line before a revoked key", plain, "HOST KEY\nelsewhere no key\n@revoked * KEY\n", "FILE:3: the key of host HOST is revoked"},
+		{"only bad lines", plain, "\n\nelsewhere no key\n", "FILE: no valid entries, line 3: "},
+		{"only bad lines with fleet's IPv6 address", plain, "\n@unknown [::2] KEY\n", "FILE: no valid entries, line 2: "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
