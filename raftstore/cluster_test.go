@@ -209,6 +209,67 @@ func TestReadBarrierShowsWhatWasAcknowledgedElsewhere(t *testing.T) {
 	})
 }
 
+func TestAFollowerOfThreeReadsInOneRoundTrip(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		follower := c.others(c.leader("a", "b", "c"))[0]
+		c.propose(follower, "1")
+		time.Sleep(time.Second)
+		c.net.Delay(time.Millisecond)
+		start := time.Now()
+		c.barrier(follower)
+		if got, want := time.Since(start), 2*time.Millisecond; got != want {
+			t.Errorf("the barrier takes %v, want %v", got, want)
+		}
+	})
+}
+
+func TestALeaderAndOneFollowerOfFiveServeNoRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c", "d", "e").startAll()
+		leader := c.leader("a", "b", "c", "d", "e")
+		follower, rest := c.others(leader)[0], c.others(leader)[1:]
+		c.propose(follower, "1")
+		c.net.Isolate(leader, rest...)
+		c.net.Isolate(follower, rest...)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := c.nodes[follower].ReadBarrier(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("read barrier in the minority: %v, want the deadline", err)
+		}
+	})
+}
+
+// This protects a read from a leader that was deposed without knowing it.
+func TestAFollowerIgnoresAReadIndexOfAnEarlierTerm(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c")
+		c.tune = func(cfg *raftstore.Config) {
+			cfg.Transport = &faultyNetwork{Transport: cfg.Transport, send: func(m *raftpb.Message) {
+				if m.GetType() == raftpb.MsgReadIndexResp {
+					m.Term = new(m.GetTerm() - 1)
+				}
+			}}
+		}
+		old := c.startAll().leader("a", "b", "c")
+		rest := c.others(old)
+		c.stop(old) // term 0 would mean a local message
+		follower := rest[0]
+		c.propose(follower, "1")
+		if follower == c.leader(rest...) {
+			follower = rest[1]
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := c.nodes[follower].ReadBarrier(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("read barrier: %v, want the deadline", err)
+		}
+	})
+}
+
 func TestConcurrentCommandsAreAppliedOnceAndInTheSameOrder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -156,7 +156,7 @@ func (n *Node) step() {
 			continue
 		}
 		n.recorder.message("in ", m)
-		if n.isFromOtherHistory(m) {
+		if n.isFromOtherHistory(m) || n.answersRead(m) {
 			continue
 		}
 		n.stepPeer(m)
@@ -263,6 +263,30 @@ func (n *Node) newEntryData(st *loopState, cmds [][]byte) entryData {
 func (n *Node) mayConfirmReads() bool {
 	bs := n.raft.BasicStatus() // st is older: this member may just have been elected
 	return bs.RaftState != raft.StateLeader || n.lead.ready.Load() == bs.GetTerm()
+}
+
+// answersRead answers a follower's ReadIndex request at once, if that follower and this leader are a quorum. This
+// saves raft's round of heartbeats, which proves that no later leader was elected before the read began.
+// The answer proves the same: it has this leader's term, and a follower with a later term drops it.
+func (n *Node) answersRead(m *raftpb.Message) bool {
+	if m.GetType() != raftpb.MsgReadIndex {
+		return false
+	}
+	bs := n.raft.BasicStatus()
+	ms := n.membership()
+	isQuorum := ms.voters() <= 3 && isVoter(ms, n.id) && isVoter(ms, m.GetFrom())
+	if bs.RaftState != raft.StateLeader || !isQuorum {
+		return false
+	}
+	n.loop.out = append(n.loop.out, &raftpb.Message{
+		Type:    raftpb.MsgReadIndexResp.Enum(),
+		From:    new(n.id),
+		To:      new(m.GetFrom()),
+		Term:    new(bs.GetTerm()),
+		Index:   new(bs.GetCommit()),
+		Entries: m.GetEntries(),
+	})
+	return true
 }
 
 // sendReads sends a ReadIndex request for the waiting readers, or repeats a request whose
