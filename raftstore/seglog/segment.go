@@ -15,6 +15,8 @@ const (
 	pageSize    = 4 << 10
 	initialSize = 64 << 10
 	maxGrowth   = 1 << 20
+	// A record of this size extends the file only by itself. Zeros would cost more than the syncs that they speed up.
+	largeRecord = maxGrowth / 8
 )
 
 // zeros is the largest extension of a file. Read-only. Outside the heap, it takes no memory.
@@ -43,6 +45,9 @@ func (t *tail) write(buf []byte, kind byte) ([]byte, error) {
 	length := roundUp(end, pageSize)
 	if length > t.fileSize {
 		grown := min(t.fileSize+min(max(t.fileSize, initialSize), maxGrowth), t.maxFileSize)
+		if len(buf) >= largeRecord {
+			grown = 0
+		}
 		t.fileSize = max(length, grown)
 		length = t.fileSize
 	}
