@@ -122,19 +122,21 @@ type codec struct{ pool sync.Pool }
 
 func (*codec) Name() string { return "proto" }
 
+// Marshal may change the message, see cutList.
 func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("%T is no message", v)
 	}
-	size, options := proto.Size(m), proto.MarshalOptions{UseCachedSize: true}
+	list := cutList(m)
+	size, options := proto.Size(m)+list.size(), proto.MarshalOptions{UseCachedSize: true}
 	if mem.IsBelowBufferPoolingThreshold(size) {
 		b, err := options.MarshalAppend(make([]byte, 0, size), m)
-		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+		return mem.BufferSlice{mem.SliceBuffer(list.append(b))}, err
 	}
 	buffer := c.Get(size)
 	b, err := options.MarshalAppend((*buffer)[:0], m)
-	*buffer = b
+	*buffer = list.append(b)
 	return mem.BufferSlice{mem.NewBuffer(buffer, c)}, err
 }
 

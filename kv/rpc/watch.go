@@ -148,11 +148,10 @@ func (w *watchStream) sendEvents() error {
 	state := w.watches[id]
 	state.busy = true
 	resp, size := &pb.WatchResponse{Header: w.header(c.Revision), WatchId: id}, 0
-	for _, e := range c.Events {
-		event := &mvccpb.Event{Kv: fromKeyValue(e.KeyValue), PrevKv: fromKeyValue(e.Previous)}
-		if e.Deleted {
-			event.Type = mvccpb.Event_DELETE
-		}
+	resp.Events = make([]*mvccpb.Event, 0, len(c.Events))
+	messages := make([]eventMessage, len(c.Events))
+	for i, e := range c.Events {
+		event := messages[i].fill(e)
 		if state.fragment {
 			if size += proto.Size(event); size > chunkBytes && len(resp.Events) > 0 {
 				resp.Fragment = true
@@ -165,6 +164,21 @@ func (w *watchStream) sendEvents() error {
 		resp.Events = append(resp.Events, event)
 	}
 	return w.client.Send(resp)
+}
+
+// An eventMessage has the memory of an event, so that all events of a response need one allocation.
+type eventMessage struct {
+	event    mvccpb.Event
+	keyValue mvccpb.KeyValue
+}
+
+func (m *eventMessage) fill(e mvcc.Event) *mvccpb.Event {
+	m.event.Kv = fill(&m.keyValue, e.KeyValue)
+	m.event.PrevKv = fromKeyValue(e.Previous)
+	if e.Deleted {
+		m.event.Type = mvccpb.Event_DELETE
+	}
+	return &m.event
 }
 
 func (w *watchStream) notifyIdle() error {
