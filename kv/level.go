@@ -20,7 +20,7 @@ import (
 //	4      0.2.0    the key space of the v3 API
 //	5      0.3.0    a member may store a part of a log entry
 //	6      0.4.0    members compare their hashes; the timing; all unit options and records up to this version
-//	7      0.5.0    the options and records behind the safe defaults, such as backups of each volume
+//	7      0.5.0    the options and records behind the safe defaults, such as backups of each volume; large v3 values apart
 const MaxLevel = 7
 
 // V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.

@@ -29,6 +29,7 @@ type applier struct {
 	locked bool // it holds store.mu
 
 	entry, term uint64 // of the current command
+	level       int    // likewise
 	caller      caller
 	wanted      bool // a call on this member waits for the result
 
@@ -94,6 +95,7 @@ func (x *applier) Apply(c *raftstore.Command, results []byte) ([]byte, error) {
 	code, waiting := d.Byte(), x.store.takeCall(d.Int64())
 	x.caller = caller{checked: d.Byte() != 0, user: d.Text()}
 	x.entry, x.term, x.wanted = c.Index, c.Term, waiting != nil
+	x.level = c.Level
 	res, err := x.command(code, &d)
 	if _, refused := err.(Error); err != nil && !refused { // a joined error may have a failure of the disk
 		return nil, err
@@ -340,6 +342,11 @@ func (x *applier) setCurrent(key []byte, old, v *KeyValue) (err error) {
 	if old != nil {
 		from = old.Lease
 		x.keys--
+	}
+	if v != nil {
+		if err := x.separateValue(v); err != nil {
+			return err
+		}
 	}
 	if x.key = currentKey(x.key[:0], key); v == nil {
 		err = x.batch.Delete(x.key, nil)

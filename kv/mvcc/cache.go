@@ -18,8 +18,6 @@ type writeCache struct {
 
 const (
 	maxWriteCache = 16 << 20
-	// maxCachedValue keeps a few large values from displacing all others. Their search is cheap beside their copy.
-	maxCachedValue = 16 << 10
 	// cachedOverhead is about the memory of an entry without its key and record.
 	cachedOverhead = 80
 )
@@ -43,7 +41,8 @@ func (c *writeCache) update(changed map[string]*KeyValue) {
 	}
 	for key, v := range changed {
 		c.remove(key)
-		if v == nil || len(v.Value) > maxCachedValue {
+		// A few large values would displace all others. Their search is cheap beside their copy.
+		if v == nil || len(v.Value) > maxInlineValue {
 			continue
 		}
 		record := appendRecord(nil, v)

@@ -148,8 +148,7 @@ func (x *applier) clean() error {
 			}
 			x.size -= c.undoSize
 			x.batch.Freed += c.undoSize
-			x.key = undoKey(x.key[:0], c.key, revision)
-			return x.batch.Delete(x.key, nil)
+			return x.deleteUndo(r, c, revision)
 		})
 		if err == nil && revision < x.compacted {
 			err = x.batch.Delete(key, nil)

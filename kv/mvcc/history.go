@@ -67,7 +67,7 @@ func (v *view) historyOfKeys(s Span, from int64) (history, error) {
 		if key[0] == tableUndo {
 			add(lastNumber(key))
 		}
-		found, err := decodeRecord(key, record)
+		found, err := decodeStored(key, record)
 		add(found.ModRevision)
 		return true, err
 	}

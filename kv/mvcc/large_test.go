@@ -109,7 +109,7 @@ func TestAnInterruptedLargeEntryIsAppliedOnce(t *testing.T) {
 	for _, c := range []struct {
 		level, crashAt int
 		isSplit        bool
-	}{{4, len(r.commands), false}, {5, filled + 30, true}, {5, len(r.commands), true}} {
+	}{{4, len(r.commands), false}, {5, filled + 30, true}, {5, len(r.commands), true}, {7, filled + 30, true}} {
 		dir := t.TempDir()
 		_, crashed := apply(dir, c.level, c.crashAt)
 		var revision int

@@ -64,16 +64,38 @@ func (v *view) at(key []byte, revision int64) (*KeyValue, error) {
 	if !it.First() {
 		return nil, it.Close()
 	}
-	old, err := decodeRecord(bytes.Clone(key), bytes.Clone(it.Value()))
+	old, err := decodeStored(bytes.Clone(key), bytes.Clone(it.Value()))
 	if err = errors.Join(err, it.Close()); err != nil || old.ModRevision > revision {
 		return nil, err
 	}
-	return &old, nil
+	return &old, old.loadValue(r)
 }
 
 // scan visits the keys of a span as of a revision, in order, until visit returns false. Each KeyValue is
 // valid only during the call.
-func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) (err error) {
+func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) error {
+	var loadErr error
+	err := v.scanRecords(s, revision, func(found *KeyValue) bool {
+		loadErr = v.loadValue(found)
+		return loadErr == nil && visit(found)
+	})
+	return errors.Join(err, loadErr)
+}
+
+// loadValue completes a version from scanRecords.
+func (v *view) loadValue(found *KeyValue) error {
+	if !found.lacksValue() {
+		return nil
+	}
+	r, err := v.tables()
+	if err != nil {
+		return err
+	}
+	return found.loadValue(r)
+}
+
+// scanRecords is like scan, but a version may lack its separate value.
+func (v *view) scanRecords(s Span, revision int64, visit func(*KeyValue) bool) (err error) {
 	if s.single() {
 		found, err := v.at(s.Key, revision)
 		if found != nil {
@@ -111,9 +133,9 @@ func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) (err err
 		}
 		isReplaced := order >= 0 && past.skipUpTo(revision)
 		if isReplaced {
-			found, err = decodeRecord(past.key, past.it.Value())
+			found, err = decodeStored(past.key, past.it.Value())
 		} else if order <= 0 {
-			found, err = decodeRecord(current.Key()[1:], current.Value())
+			found, err = decodeStored(current.Key()[1:], current.Value())
 		}
 		if err != nil || (isReplaced || order <= 0) && found.ModRevision <= revision && !visit(&found) {
 			return err
@@ -200,7 +222,8 @@ func (v *view) read(r *Range) (Result, error) {
 	}
 	var memory arena
 	var upToLast int64 // the number of keys up to the last returned one
-	err := v.scan(r.Span, revision, func(found *KeyValue) bool {
+	var loadErr error
+	err := v.scanRecords(r.Span, revision, func(found *KeyValue) bool {
 		res.Count++
 		switch {
 		case r.CountOnly || !r.admits(found):
@@ -209,7 +232,8 @@ func (v *view) read(r *Range) (Result, error) {
 			return !counted
 		default:
 			kept := *found
-			if r.KeysOnly && r.SortBy != FieldValue {
+			needsValue := !r.KeysOnly || r.SortBy == FieldValue
+			if !needsValue {
 				kept.Value = nil
 			}
 			if !r.single() {
@@ -218,11 +242,14 @@ func (v *view) read(r *Range) (Result, error) {
 					res.KeyValues = slices.Grow(res.KeyValues, max(7*n, 16))
 				}
 			}
+			if needsValue {
+				loadErr = v.loadValue(&kept)
+			}
 			res.KeyValues, upToLast = append(res.KeyValues, kept), res.Count
 		}
-		return true
+		return loadErr == nil
 	})
-	if err != nil {
+	if err = errors.Join(err, loadErr); err != nil {
 		return Result{}, err
 	}
 	if counted {
@@ -365,8 +392,11 @@ func (a *arena) copy(b []byte) []byte {
 	if len(b) == 0 {
 		return nil
 	}
+	if len(b) > 1<<10 { // make would first clear the memory
+		return slices.Clip(bytes.Clone(b))
+	}
 	if len(b) > cap(a.free)-len(a.free) {
-		a.free = make([]byte, 0, max(len(b), min(max(2*cap(a.free), 1<<10), 16<<10)))
+		a.free = make([]byte, 0, min(max(2*cap(a.free), 1<<10), 16<<10))
 	}
 	start := len(a.free)
 	a.free = append(a.free, b...)

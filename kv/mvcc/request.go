@@ -15,6 +15,8 @@ type KeyValue struct {
 	CreateRevision, ModRevision int64
 	Version                     int64 // 1 for a new key
 	Lease                       kv.LeaseID
+
+	isSeparate bool // the database has the value in tableValue
 }
 
 // A Span is the keys from Key up to, but not including, End. With an empty End it is the one key. An End

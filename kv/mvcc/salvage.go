@@ -22,7 +22,7 @@ func (section) Affected(from, to []byte) (content []string) {
 	return content
 }
 
-// Repair counts the keys again, and attaches each to its lease. It drops the keys whose lease is lost.
+// Repair counts the keys again, and attaches each to its lease. It drops the keys whose lease or value is lost.
 func (section) Repair(db *pebble.DB, _ *state.Meta) (dropped []string, err error) {
 	h, err := readHead(db)
 	for _, table := range []byte{tableUndo, tableLog, tableAttached} {
@@ -34,12 +34,21 @@ func (section) Repair(db *pebble.DB, _ *state.Meta) (dropped []string, err error
 	h.size = 0
 	h.keys = 0
 	orphans := 0
+	withoutValue := 0
 	err = stored.Scan(db, []byte{tableCurrent}, tableEnd(tableCurrent), func(at, record []byte) (bool, error) {
-		v, err := decodeRecord(at[1:], record)
+		v, err := decodeStored(at[1:], record)
 		if err != nil {
 			return false, err
 		}
 		h.revision = max(h.revision, v.ModRevision)
+		record, err = inlineRecord(db, at, record)
+		switch {
+		case errors.Is(err, errValueLost):
+			withoutValue++
+			return true, db.Delete(at, pebble.NoSync)
+		case err != nil:
+			return false, err
+		}
 		if v.Lease != 0 {
 			lease, err := stored.Get(db, leaseKey(tableLease, v.Lease))
 			if lease == nil {
@@ -57,7 +66,10 @@ func (section) Repair(db *pebble.DB, _ *state.Meta) (dropped []string, err error
 	if orphans > 0 {
 		dropped = []string{fmt.Sprintf("%d v3 keys are dropped, because their lease is lost", orphans)}
 	}
+	if withoutValue > 0 {
+		dropped = append(dropped, fmt.Sprintf("%d v3 keys are dropped, because their value is lost", withoutValue))
+	}
 	h.compacted = h.revision
 	h.cleaned = h.revision
-	return dropped, errors.Join(err, db.Set(headKey, h.append(nil), pebble.NoSync))
+	return dropped, errors.Join(err, deleteUnusedValues(db), db.Set(headKey, h.append(nil), pebble.NoSync))
 }

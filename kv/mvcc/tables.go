@@ -19,6 +19,7 @@ import (
 //
 //	'K' key                   the record of the current version
 //	'H' escaped key, revision an undo record: the version that this revision has replaced or deleted
+//	'I' revision, key         a large value, see maxInlineValue
 //	'W' revision              the log: the time and the changed keys of the revision
 //	'L' lease                 the TTL of a lease, and the log index of its grant
 //	'A' lease, key            the keys of each lease
@@ -32,6 +33,7 @@ import (
 const (
 	tableCurrent  = 'K'
 	tableUndo     = 'H'
+	tableValue    = 'I'
 	tableLog      = 'W'
 	tableLease    = 'L'
 	tableAttached = 'A'
@@ -104,13 +106,16 @@ func appendRecord(b []byte, v *KeyValue) []byte {
 	return append(b, v.Value...)
 }
 
-// setRecord writes a version under a database key, and returns the length of its record. It copies the
-// value only once.
+// setRecord writes a version under a database key, and returns the length of its record with the value. It copies
+// the value only once.
 func setRecord(to *pebble.Batch, at []byte, v *KeyValue) (int, error) {
 	numbers := *v
 	numbers.Value = nil
 	start := appendRecord(make([]byte, 0, 4*binary.MaxVarintLen64), &numbers)
 	size := len(start) + len(v.Value)
+	if v.isSeparate {
+		return size, to.Set(at, slices.Concat(separateMark, start), nil)
+	}
 	op := to.SetDeferred(len(at), size)
 	copy(op.Key, at)
 	copy(op.Value, start)
@@ -140,7 +145,10 @@ func readRecord(r pebble.Reader, at, key []byte) (*KeyValue, error) {
 		return nil, err
 	}
 	b := append(slices.Clip(key), record...) // copies both; make would first clear the memory
-	v, err := decodeRecord(b[:len(key):len(key)], b[len(key):])
+	v, err := decodeStored(b[:len(key):len(key)], b[len(key):])
+	if err == nil {
+		err = v.loadValue(r)
+	}
 	return &v, errors.Join(err, closer.Close())
 }
 

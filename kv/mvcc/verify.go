@@ -4,21 +4,28 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/strakeproject/strake/kv/internal/state"
 )
 
 // Content has all that a client can read. It leaves out the compacted history, which is about to be deleted.
-func (section) Content(r pebble.Reader) (func(key, value []byte) ([]byte, bool), error) {
+func (section) Content(r pebble.Reader) (state.ContentRule, error) {
 	h, err := readHead(r)
-	return func(key, value []byte) ([]byte, bool) {
-		switch key[0] {
-		case tableCurrent, tableLease, tableAttached, headKey[0]:
-			return value, true
-		case tableUndo, tableLog:
-			return value, lastNumber(key) > h.compacted && lastNumber(key) <= h.revision
-		case settingsKey[0]:
-			return h.settings.canonical(), true
+	return func(key, value []byte) ([]byte, bool, error) {
+		isHistory := key[0] == tableUndo || key[0] == tableLog
+		if isHistory && (lastNumber(key) <= h.compacted || lastNumber(key) > h.revision) {
+			return nil, false, nil
 		}
-		return nil, false
+		switch key[0] {
+		case tableCurrent, tableUndo:
+			record, err := inlineRecord(r, key, value)
+			return record, true, err
+		case tableLog, tableLease, tableAttached, headKey[0]:
+			return value, true, nil
+		case settingsKey[0]:
+			return h.settings.canonical(), true, nil
+		}
+		return nil, false, nil
 	}, err
 }
 

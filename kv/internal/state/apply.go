@@ -74,7 +74,7 @@ func (m *Machine) applyBatch(cmds []raftstore.Command, pos raftstore.Position, r
 		if !isOwn && !done.has(c) {
 			b.Meta.advance(c.Stamp, c.Wall)
 			if results, err = m.txns[owner].Apply(c, results); err != nil {
-				return nil, fmt.Errorf("apply command %d of entry %d: %w", c.Seq, c.Index, m.db.failure.or(err))
+				return nil, fmt.Errorf("apply command %d of entry %d: %w", c.Seq, c.Index, m.db.failure.or(m.db.NoteRead(err)))
 			}
 		}
 		m.ends = append(m.ends, len(results))

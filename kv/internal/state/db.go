@@ -187,7 +187,7 @@ func (c *Config) guardedFS(f *failure) vfs.FS {
 	if c.InMemory {
 		fsys = vfs.NewMem()
 	}
-	return blobFS{pebbleguard.Wrap(linkFS{fsys}, f.report), f}
+	return blobFS{bufferFS{pebbleguard.Wrap(linkFS{fsys}, f.report)}, f}
 }
 
 // options returns the Pebble options. They disable the write-ahead log, since raft applies
@@ -235,8 +235,9 @@ func (db *DB) blobPolicy() pebble.ValueSeparationPolicy {
 
 // fileBorders are the keys at which a new file begins. A compaction rewrites all files that its input overlaps,
 // so a file with the end of one large table and the start of the next would draw in both tables.
-// The borders surround the undo records and the current records of kv/mvcc, and the changelog of kv/internal/tree.
-const fileBorders = "HILef"
+// The borders surround the undo records, the large values and the current records of kv/mvcc, and the changelog of
+// kv/internal/tree.
+const fileBorders = "HIJLef"
 
 // storagePolicy stores history in blob files, so that compactions copy only the keys. The files of deleted
 // history can be removed whole. This holds for the changelog of kv/internal/tree, and during fast writes for the undo

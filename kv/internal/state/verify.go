@@ -44,10 +44,13 @@ func (m *Machine) HashCommand() []byte { return hashCommand }
 
 // A hashedSection is a Section whose content counts for the hash.
 type hashedSection interface {
-	// Content returns the rule that tells the content in a database. The rule gets each record, also those of
-	// other sections. It returns the value to hash, which must be equal on all members and in all versions.
-	Content(r pebble.Reader) (func(key, value []byte) (content []byte, counts bool), error)
+	// Content returns the rule that tells the content in a database.
+	Content(r pebble.Reader) (ContentRule, error)
 }
+
+// A ContentRule gets each record, also those of other sections. It returns the value to hash, which must be
+// equal on all members and in all versions.
+type ContentRule func(key, value []byte) (content []byte, counts bool, err error)
 
 // BeginHash implements [raftstore.Verifier].
 func (m *Machine) BeginHash() func(context.Context) (string, error) {
@@ -73,7 +76,7 @@ func (m *Machine) hash(ctx context.Context, r pebble.Reader) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	var rules []func(key, value []byte) ([]byte, bool)
+	var rules []ContentRule
 	for _, s := range m.sections {
 		if hashed, ok := s.(hashedSection); ok {
 			rule, err := hashed.Content(r)
@@ -87,7 +90,11 @@ func (m *Machine) hash(ctx context.Context, r pebble.Reader) (string, error) {
 	sum.add(metaState, binary.AppendUvarint(nil, meta.Index))
 	err = stored.Scan(r, nil, nil, func(key, value []byte) (bool, error) {
 		for _, rule := range rules {
-			if content, counts := rule(key, value); counts {
+			content, counts, err := rule(key, value)
+			if err != nil {
+				return false, err
+			}
+			if counts {
 				sum.add(key, content)
 			}
 		}
@@ -198,6 +205,9 @@ func openError(fsys vfs.FS, dir string, err error) error {
 
 // NoteRead takes the result of a read, and returns it. If the read has met damage, the Machine fails.
 func (db *DB) NoteRead(err error) error {
+	if errors.Is(err, raftstore.ErrCorrupt) { // the Section has found it
+		db.failure.report(err)
+	}
 	db.failure.noteDamage(err)
 	return err
 }

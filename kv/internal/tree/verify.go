@@ -5,6 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/strakeproject/strake/kv/internal/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -26,12 +27,12 @@ func (t *Tree) BeginHash() func(context.Context) (string, error) { return t.mach
 
 // Content leaves out the changelog. Members delete old events at different moments, and the events of
 // format 1 lack their time.
-func (section) Content(pebble.Reader) (func(key, value []byte) ([]byte, bool), error) {
-	return func(key, value []byte) ([]byte, bool) {
+func (section) Content(pebble.Reader) (state.ContentRule, error) {
+	return func(key, value []byte) ([]byte, bool, error) {
 		switch key[0] {
 		case tableNode, tableExpiry, tableMember, tableLease, tableAttached:
-			return value, true
+			return value, true, nil
 		}
-		return nil, false
+		return nil, false, nil
 	}, nil
 }
