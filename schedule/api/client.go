@@ -50,6 +50,7 @@ type ClientConfig struct {
 	// this process.
 	Author string
 	// IsRelay marks such a client as one that passes on requests which another server has recorded.
+	// It keeps an unused connection for only a second, because the machine at the other end may be gone after that.
 	IsRelay bool
 	// Dial opens connections, for example through an SSH tunnel. The network is "unix" or
 	// "tcp". Default: net.Dialer.
@@ -112,6 +113,9 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 		cfg.TLS = trustCluster(grant)
 	}
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 16}
+	if cfg.IsRelay {
+		transport.IdleConnTimeout = time.Second
+	}
 	// A quiet stream, such as a journal, notices a dead machine after 25 seconds.
 	dial := (&sockets.Dialer{Timeout: 10 * time.Second, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}}).DialContext
 	if cfg.Dial != nil {

@@ -23,7 +23,6 @@ func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.W
 	if err != nil {
 		return err
 	}
-	defer client.Close()
 	return client.ExportVolume(ctx, name, machine, w)
 }
 
@@ -40,7 +39,6 @@ func (f archiver) ImportVolume(ctx context.Context, name, machine string, r io.R
 	if err != nil {
 		return "", err
 	}
-	defer client.Close()
 	return client.ImportVolume(ctx, name, machine, r)
 }
 
@@ -52,6 +50,5 @@ func (f archiver) CreateVolume(ctx context.Context, name, machine string, r io.R
 	if err != nil {
 		return err
 	}
-	defer client.Close()
 	return client.CreateVolume(ctx, name, machine, r)
 }

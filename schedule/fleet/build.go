@@ -51,7 +51,6 @@ func (f builder) Build(ctx context.Context, b unit.Build, files io.Reader, outpu
 	if err != nil {
 		return unit.Image{}, err
 	}
-	defer client.Close()
 	return client.Build(ctx, b, files, output)
 }
 

@@ -28,6 +28,5 @@ func (f executor) Exec(ctx context.Context, machine, name string, e api.Exec) (s
 	if err != nil {
 		return 0, err
 	}
-	defer client.Close()
 	return client.Exec(ctx, machine, name, e)
 }

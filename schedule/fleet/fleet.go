@@ -130,6 +130,7 @@ type Fleet struct {
 	poolErr       atomic.Pointer[error]
 	poolIsDeleted atomic.Bool
 
+	relays   relays
 	commands commandCounts
 	confined atomic.Pointer[nodeparts.Confinement] // nil before Confine
 
@@ -278,6 +279,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 // the cluster. Run waits for a store that is away. It returns nil when ctx ends, and an error if a
 // listener fails or another process takes the ID of this machine. The units keep running. Call it once.
 func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
+	defer f.relays.close()
 	tasks, ctx := errgroup.WithContext(ctx)
 	if f.services != nil {
 		go session.EndOrphans(f.cfg.Machine.ID) // a process on a hung disk can block it

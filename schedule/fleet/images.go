@@ -187,7 +187,6 @@ func (f imageLoader) passOn(ctx context.Context, others []record.Machine, archiv
 	if err != nil {
 		return nil, err
 	}
-	defer client.Close()
 	return client.LoadImages(ctx, archive, o)
 }
 

@@ -39,7 +39,6 @@ func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, def
 		return nil, err
 	}
 	if client != nil {
-		defer client.Close()
 		return client.ImageCheck(ctx, chosen.ID, u, defaulted)
 	}
 	stored, err := f.cfg.records().Unit(ctx, u.Name)
@@ -62,7 +61,6 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 		return nil, err
 	}
 	if client != nil {
-		defer client.Close()
 		return client.ImageVolumes(ctx, chosen.ID, u, prepare)
 	}
 	o := unit.SupplyOptions{Retry: true}
@@ -93,7 +91,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 	return targets, f.adopt(ctx, runner, next, chosen)
 }
 
-// inspector chooses a machine with Podman. It returns the runner if that is this machine, and else a client to close.
+// inspector chooses a machine with Podman. It returns the runner if that is this machine, and else a client.
 func (f puller) inspector(ctx context.Context, machine string) (record.Machine, *api.Client, *quadlet.Runner, error) {
 	chosen, err := f.choose(ctx, machine)
 	if errors.Is(err, errNoPodman) {
@@ -160,7 +158,6 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 		if err != nil {
 			return nil, err
 		}
-		defer client.Close()
 		return client.FindVolumes(ctx, machine, names)
 	}
 	if f.podman == nil {

@@ -4,10 +4,8 @@ package fleet
 
 import (
 	"context"
-	"fmt"
 	"iter"
 
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -23,28 +21,10 @@ func (f *Fleet) Journal(ctx context.Context, machine, name string, opts unit.Jou
 			yield(unit.JournalEntry{}, err)
 			return
 		}
-		defer client.Close()
 		for e, err := range client.Journal(ctx, machine, name, opts) {
 			if !yield(e, err) {
 				return
 			}
 		}
 	}
-}
-
-func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
-	machines, err := f.cfg.records().Machines(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, m := range machines {
-		switch {
-		case m.ID != id:
-		case m.Endpoint == "":
-			return nil, fmt.Errorf("machine %s serves no API for other machines: set --listen there", id)
-		default:
-			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: f.cfg.TLS, Token: f.cfg.Token, IsRelay: true})
-		}
-	}
-	return nil, fmt.Errorf("machine %s is down, or is not in the cluster", id)
 }

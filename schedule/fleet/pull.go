@@ -37,7 +37,6 @@ func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (un
 	if err != nil {
 		return nil, err
 	}
-	defer client.Close()
 	return client.PullImages(ctx, chosen.ID, u)
 }
 
