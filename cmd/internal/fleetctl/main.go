@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -75,7 +76,10 @@ type cli struct {
 }
 
 // Main runs the program and exits.
-func Main() { os.Exit(run(os.Args[1:])) }
+func Main() {
+	debug.SetGCPercent(400) // a command is short, and its heap is small
+	os.Exit(run(os.Args[1:]))
+}
 
 // run runs a command line and returns the exit code.
 func run(args []string) int {

@@ -81,6 +81,9 @@ type replica struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	dirs    []*directory // immutable
+	// lender is the shared replica, if this one is read only once. Unit files never change, so it may take them
+	// from there, with all that follows from a file. It is immutable, and may be nil.
+	lender *Cache
 	// machineChanged wakes followOwnUnits after a change of a machine's keys.
 	machineChanged chan struct{}
 
@@ -186,10 +189,8 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 func (r *Registry) openCache(scope Scope) *Cache {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for shared := range r.caches {
-		if scope == (Scope{States: true}) && shared.scope == scope {
-			return shared.newReader()
-		}
+	if shared := r.sharedCache(); shared != nil && shared.scope == scope {
+		return shared.newReader()
 	}
 	c := newCache(r, scope)
 	keys := []string{r.keys.units(), r.keys.machines(), r.keys.engine(), r.keys.key(volumesDir), r.keys.key(applicationsDir)}
@@ -205,6 +206,16 @@ func (r *Registry) openCache(scope Scope) *Cache {
 	}
 	r.caches[c.replica] = c
 	return c
+}
+
+// sharedCache returns the open cache with Scope{States: true}, or nil. The caller must hold mu.
+func (r *Registry) sharedCache() *Cache {
+	for _, c := range r.caches {
+		if c.scope == (Scope{States: true}) {
+			return c
+		}
+	}
+	return nil
 }
 
 // newCache returns an empty cache that does not watch the store.
@@ -499,6 +510,9 @@ func (c *Cache) filesOf(ctx context.Context, units []*unitRecord) (map[unit.Hash
 				continue
 			}
 			f, ok := c.files[h]
+			if !ok {
+				f, ok = c.lender.lendFile(h)
+			}
 			if files[h] = f; !ok {
 				missing = append(missing, h)
 			}
@@ -799,6 +813,10 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 		return record.Unit{}, fmt.Errorf("%w: no unit file %s", errCorrupt, hash)
 	}
 	if rec.options == nil {
+		rec.options, rec.profile = c.lender.lendOptions(rec)
+		rec.standIn = nil
+	}
+	if rec.options == nil {
 		options := f
 		if hash == rec.object.UnitHash { // other files are from a rollout
 			options = rec.object.effective(f)
@@ -811,7 +829,6 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 			return record.Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
 		}
 		rec.options, rec.profile = &o, new(rec.object.ProfileOf(name, f))
-		rec.standIn = nil
 	}
 	u := record.Unit{
 		Name:           name,

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
 )
 
 // Overview reads all machines, units and states.
@@ -73,7 +74,7 @@ func (c *Cache) overview(downSince map[string]time.Time) status.Overview {
 
 // readPart reads some keys or directories into a cache that does not watch the store, and returns a part of it.
 func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys ...string) (none T, err error) {
-	c := newCache(r, Scope{States: true})
+	c := r.newSnapshot()
 	reads, ctx := errgroup.WithContext(ctx)
 	for _, key := range keys {
 		reads.Go(func() error { return c.load(ctx, key) })
@@ -82,6 +83,40 @@ func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys
 		return none, err
 	}
 	return part(c), nil
+}
+
+// newSnapshot returns an empty cache that does not watch the store.
+func (r *Registry) newSnapshot() *Cache {
+	c := newCache(r, Scope{States: true})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c.lender = r.sharedCache()
+	return c
+}
+
+// lendFile returns a unit file if the cache has it. The cache may be nil.
+func (c *Cache) lendFile(h unit.Hash) (*unit.File, bool) {
+	if c == nil {
+		return nil, false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.files[h], c.files[h] != nil
+}
+
+// lendOptions returns the options and the profile of a unit if the cache has the same version of it, and else nil.
+// The cache may be nil.
+func (c *Cache) lendOptions(wanted *unitRecord) (*unit.Options, *unit.Profile) {
+	if c == nil {
+		return nil, nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	rec := c.records.units[wanted.name]
+	if _, err := c.unit(wanted.name); err != nil || rec.source != wanted.source || rec.hash("") != wanted.hash("") {
+		return nil, nil
+	}
+	return rec.options, rec.profile
 }
 
 // snapshot reads all that a Layout and an Overview need.

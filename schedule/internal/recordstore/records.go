@@ -42,6 +42,7 @@ func newRecords() records {
 type unitRecord struct {
 	name      string
 	object    *unitObject
+	source    string            // the value from which object was decoded
 	corrupt   error             // why object is invalid, or nil
 	created   uint64            // CreatedIndex of object
 	version   uint64            // index of the last change, except changes of launched
@@ -177,6 +178,7 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		// The layout has no such key.
 	case p.field == objectKey:
 		u.object, u.corrupt, u.created, u.options = nil, nil, 0, nil
+		u.source = value
 		if n != nil {
 			o, err := decodeUnitObject(value)
 			u.object, u.corrupt, u.created = &o, err, n.CreatedIndex

@@ -3,6 +3,7 @@ package recordstore_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -19,10 +20,14 @@ type laggingStore struct {
 	kv.Store
 	read, event time.Duration
 	watches     atomic.Int64
+	fileReads   atomic.Int64
 }
 
 func (s *laggingStore) Get(ctx context.Context, key string, o kv.GetOptions) (kv.Event, error) {
 	ev, err := s.Store.Get(ctx, key, o)
+	if strings.Contains(key, "/unit/") {
+		s.fileReads.Add(1)
+	}
 	if o.Recursive {
 		time.Sleep(s.read)
 	}
@@ -74,6 +79,40 @@ func TestCachesWithStatesShareTheirWatchesButNotTheirChanges(t *testing.T) {
 		expect(t, "after the end of the first", changes(second), "units[a.service] machines[] states[]")
 		second.Close()
 		expect(t, "watches after the end of both", fmt.Sprint(store.watches.Load()), "0")
+	})
+}
+
+func TestAReadBesideASharedCacheFetchesOnlyNewFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := memory.New()
+		defer mem.Close()
+		store := &laggingStore{Store: mem, event: time.Second}
+		ctx, r, other := t.Context(), recordstore.New(store, recordstore.Config{}), recordstore.New(mem, recordstore.Config{})
+		create := func(name, priority string) {
+			ok(t, other.CreateUnit(ctx, name, parse(t, sleeper+"[X-Fleet]\nPriority="+priority+"\n"), record.Loaded))
+		}
+		read := func() (text string) {
+			store.fileReads.Store(0)
+			units, err := r.Units(ctx)
+			ok(t, err)
+			for _, u := range units {
+				text += fmt.Sprint(u.Name, "=", u.Options.Priority, " ")
+			}
+			return fmt.Sprint(text, "files=", store.fileReads.Load())
+		}
+		create("a.service", "1")
+		create("b.service", "2")
+		expect(t, "without a cache", read(), "a.service=1 b.service=2 files=2")
+		cache := follow(t, r, recordstore.Scope{States: true})
+		defer cache.Close()
+		expect(t, "beside a cache", read(), "a.service=1 b.service=2 files=0")
+
+		ok(t, other.DestroyUnit(ctx, "a.service"))
+		create("a.service", "2")
+		expect(t, "with the file of another unit", read(), "a.service=2 b.service=2 files=0")
+		ok(t, other.DestroyUnit(ctx, "b.service"))
+		create("b.service", "3")
+		expect(t, "with a file that the cache lacks", read(), "a.service=2 b.service=3 files=1")
 	})
 }
 

@@ -254,7 +254,7 @@ func (r *Registry) Unit(ctx context.Context, name string) (record.Unit, error) {
 	if err := unit.CheckName(name); err != nil {
 		return record.Unit{}, &record.InvalidError{Err: err}
 	}
-	c := newCache(r, Scope{States: true})
+	c := r.newSnapshot()
 	err := c.load(ctx, r.keys.unit(name))
 	if rec := c.records.units[name]; err == nil && rec != nil && rec.scheduled != "" {
 		err = c.load(ctx, r.keys.state(name, rec.scheduled))
