@@ -24,7 +24,7 @@ import (
 //
 //	STRAKE_LAB=on go test ./internal/systemtest/machines -tags soak -v -timeout 2h -run MeasureEveryday -measure 5s
 //
-// With "-run MeasureEveryday/logs/10", it measures only that scene and size.
+// With "-run MeasureEveryday/^logs/10", it measures only that scene and size.
 func TestMeasureEverydayCommands(t *testing.T) {
 	if *measure == 0 {
 		t.Skip("needs the flag -measure")

@@ -22,7 +22,7 @@ func logRows() []row {
 	return []row{
 		{name: "journal --since 1h --lines 10", strake: "fleetctl journal --since 1h --lines 10 $P", peerName: "journalctl", peer: "journalctl -t $P --since=-1h -n 10"},
 		{name: "journal --grep, one hit", strake: "fleetctl journal --grep needle $P", peerName: "journalctl", peer: "journalctl -t $P -g needle"},
-		{name: "journal --grep --lines 10", strake: "fleetctl journal --grep '[0-9]$' --lines 10 $P", peerName: "journalctl", peer: "journalctl -t $P -g '[0-9]$' -n 10"},
+		{name: "journal --grep --lines 10", strake: "fleetctl journal --grep '[0-9]{3}' --lines 10 $P", peerName: "journalctl", peer: "journalctl -t $P -g '[0-9]{3}' -n 10"},
 		{name: "journal, all lines", strake: "fleetctl journal --lines=-1 $P", peerName: "journalctl", peer: "journalctl -t $P --all"},
 		{name: "logs, all lines", strake: "fleetctl logs $P", peerName: "Compose", peer: "compose logs"},
 		{name: "logs --tail 10", strake: "fleetctl logs --tail 10 $P", peerName: "Compose", peer: "compose logs --tail 10"},
