@@ -6,7 +6,7 @@ import (
 )
 
 // A writeCache has the current records of recently written keys. Each put reads the version that it replaces,
-// and a search in a large memtable costs as much as the write itself.
+// and a search in a large memtable costs as much as the write itself. A range shares the values, and saves their copy.
 //
 // The applier updates the cache while it holds core.mu for a commit. So a record is as new as the head.
 // A nil cache knows nothing.
@@ -22,14 +22,19 @@ const (
 	cachedOverhead = 80
 )
 
-// get returns the record of a key, or nil.
-func (c *writeCache) get(key []byte) []byte {
+// get returns the latest committed version of a key. The version shares the memory of the key and of the cache.
+func (c *writeCache) get(key []byte) (v KeyValue, ok bool) {
 	if c == nil {
-		return nil
+		return v, false
 	}
 	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.records[string(key)]
+	record := c.records[string(key)]
+	c.mu.RUnlock()
+	if record == nil {
+		return v, false
+	}
+	v, err := decodeRecord(key, record)
+	return v, err == nil
 }
 
 // update copies the changes of a batch, since they share the memory of whole log entries.

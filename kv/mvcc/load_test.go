@@ -25,6 +25,13 @@ func TestKeysAndHistoryOutliveFastWritesAndRests(t *testing.T) {
 		now, past := map[string][]byte{}, map[int64]map[string][]byte{}
 		check := func(revision int64, want map[string][]byte) {
 			t.Helper()
+			listed := map[string][]byte{}
+			for _, v := range must(store.Range(ctx, mvcc.Range{Span: mvcc.Prefix(""), Revision: revision})).KeyValues {
+				listed[string(v.Key)] = v.Value
+			}
+			if !maps.EqualFunc(listed, want, bytes.Equal) {
+				t.Fatalf("a list at revision %d has wrong values: got %d keys, want %d", revision, len(listed), len(want))
+			}
 			for i := range keys {
 				var got []byte
 				for _, v := range must(store.Range(ctx, mvcc.Range{Span: mvcc.Key(name(i)), Revision: revision})).KeyValues {
@@ -75,4 +82,31 @@ func TestKeysAndHistoryOutliveFastWritesAndRests(t *testing.T) {
 		}
 		check(0, now)
 	})
+}
+
+func TestAReadSeesNoLaterWriteDuringFastWrites(t *testing.T) {
+	t.Parallel()
+	store, ctx := open(t, t.TempDir(), mvcc.Config{}), t.Context()
+	fillLarge(t, store.Store, 4) // turns on the cache
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for i := range 3000 {
+			value := fmt.Sprintf("%2000d", i)
+			must(store.Do(ctx, txn(put("a", value), put("b", value))))
+		}
+	}()
+	for {
+		res := must(store.Do(ctx, txn(get(mvcc.Key("a")), get(mvcc.Span{Key: []byte("b"), End: []byte("b0")}))))
+		single, listed := res.Results[0].KeyValues, res.Results[1].KeyValues
+		if len(single) != len(listed) || len(single) > 0 && !bytes.Equal(single[0].Value, listed[0].Value) {
+			t.Errorf("a txn at revision %d sees two keys of one write differently", res.Revision)
+			<-done
+		}
+		select {
+		case <-done:
+			return
+		default:
+		}
+	}
 }

@@ -20,7 +20,7 @@ type view struct {
 	ctx    context.Context
 	reader pebble.Reader
 	counts *countCache // nil in Apply, where a revision is not complete yet
-	cache  *writeCache // nil for a snapshot, and once changed is dropped
+	cache  *writeCache // may be ahead of a snapshot; nil once changed is dropped
 
 	// Only Apply has the fields below. Its reader lacks the batch, unless changed is dropped.
 	batch   *state.Batch
@@ -40,9 +40,9 @@ func (v *view) current(key []byte) (*KeyValue, error) {
 	if changed, ok := v.changed[string(key)]; ok {
 		return changed, nil
 	}
-	if record := v.cache.get(key); record != nil {
-		cached, err := decodeRecord(bytes.Clone(key), record)
-		return &cached, err
+	if cached, ok := v.cache.get(key); ok && cached.ModRevision <= v.revision {
+		cached.Key = bytes.Clone(key)
+		return new(cached), nil
 	}
 	return readRecord(v.reader, currentKey(make([]byte, 0, 1+len(key)), key), key)
 }
@@ -141,7 +141,7 @@ func (v *view) scanRecords(s Span, revision int64, visit func(*KeyValue) bool) (
 			return err
 		}
 		if order <= 0 {
-			more = current.Next()
+			more = current.NextPrefix() // Next would visit each overwritten record in the memtable
 		}
 		if isReplaced {
 			past.skipUpTo(math.MaxInt64 - 1)
@@ -237,7 +237,7 @@ func (v *view) read(r *Range) (Result, error) {
 				kept.Value = nil
 			}
 			if !r.single() {
-				kept.Key, kept.Value = memory.copy(kept.Key), memory.copy(kept.Value)
+				kept.Key, kept.Value = memory.copy(kept.Key), v.keepValue(&kept, &memory)
 				if n := len(res.KeyValues); n == cap(res.KeyValues) && n < 128 { // append alone would copy seven times
 					res.KeyValues = slices.Grow(res.KeyValues, max(7*n, 16))
 				}
@@ -266,6 +266,20 @@ func (v *view) read(r *Range) (Result, error) {
 		r.sort(&res)
 	}
 	return res, nil
+}
+
+// maxCopiedValue is the size up to which the copy of a value is cheaper than a lookup in the writeCache.
+const maxCopiedValue = 1 << 10
+
+// keepValue returns the value of a scanned version in memory that outlives the scan.
+func (v *view) keepValue(found *KeyValue, memory *arena) []byte {
+	if len(found.Value) <= maxCopiedValue {
+		return memory.copy(found.Value)
+	}
+	if cached, ok := v.cache.get(found.Key); ok && cached.ModRevision == found.ModRevision {
+		return cached.Value
+	}
+	return slices.Clip(bytes.Clone(found.Value)) // the arena would first clear the memory
 }
 
 func (r *Range) admits(v *KeyValue) bool {
@@ -392,11 +406,8 @@ func (a *arena) copy(b []byte) []byte {
 	if len(b) == 0 {
 		return nil
 	}
-	if len(b) > 1<<10 { // make would first clear the memory
-		return slices.Clip(bytes.Clone(b))
-	}
 	if len(b) > cap(a.free)-len(a.free) {
-		a.free = make([]byte, 0, min(max(2*cap(a.free), 1<<10), 16<<10))
+		a.free = make([]byte, 0, max(len(b), min(max(2*cap(a.free), 1<<10), 16<<10)))
 	}
 	start := len(a.free)
 	a.free = append(a.free, b...)

@@ -204,7 +204,7 @@ func (s *core) inView(ctx context.Context, read func(*view) error) error {
 		return ErrClosed
 	}
 	snapshot := db.NewSnapshot()
-	v := view{head: s.head, ctx: ctx, reader: snapshot, counts: &s.counts}
+	v := view{head: s.head, ctx: ctx, reader: snapshot, counts: &s.counts, cache: &s.cache}
 	s.mu.RUnlock()
 	defer db.Release()
 	defer snapshot.Close()
