@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -24,6 +26,8 @@ import (
 var (
 	servers = flag.String("servers", "strake,etcd", "servers of BenchmarkLoads: strake, etcd, or the path of a program with etcd's flags")
 	rest    = flag.Duration("rest", time.Minute, "time from the last load to the last look at the memory")
+	only    = flag.String("loads", "", "regular expression that selects the loads of BenchmarkLoads; reads need the puts before them")
+	perfDir = flag.String("perf", "", "folder that gets a profile of each server and load of BenchmarkLoads; needs perf")
 )
 
 // BenchmarkLoads gives each server a new cluster of three, and runs all loads on it in order. So a load pays for
@@ -39,10 +43,15 @@ func BenchmarkLoads(b *testing.B) {
 			nodes, _ := startCluster(b, kind, 3)
 			d := newDriver(b, nodes)
 			for _, l := range loads {
+				if !must(regexp.MatchString(*only, l.name)) {
+					continue
+				}
+				stopProfile := startProfile(nodes, l.name)
 				before, start := cpuOf(nodes), time.Now()
 				done := float64(l.run(d))
 				results.add(l.name+": a second", kind, done/time.Since(start).Seconds())
 				results.add(l.name+": µs of CPU", kind, float64((cpuOf(nodes)-before).Microseconds())/done)
+				stopProfile()
 			}
 			results.add("MiB at the peak", kind, memoryOf(nodes, "VmHWM"))
 			resting.Go(func() {
@@ -67,10 +76,15 @@ var loads = []struct {
 }{
 	{"put 256 bytes, 10,000 keys", func(d *driver) int { return d.put(25_000, "/small/", 10_000, 256) }},
 	{"put 4 KiB, 2,000 keys", func(d *driver) int { return d.put(15_000, "/medium/", 2000, 4<<10) }},
+	{"range of 100 keys, 256 bytes", func(d *driver) int { return d.list(8000, "/small/", 10_000, 100) }},
+	{"range of 100 keys, 4 KiB", func(d *driver) int { return d.list(2000, "/medium/", 2000, 100) }},
+	{"put 4 KiB, 200 keys", func(d *driver) int { return d.put(3000, "/hot/", 200, 4<<10) }},
+	{"range of 100 keys, 4 KiB, often replaced", func(d *driver) int { return d.list(2000, "/hot/", 200, 100) }},
 	{"transaction of 4 puts", func(d *driver) int { return d.txn(12_000, "/small/", 10_000, 4) }},
 	{"get", func(d *driver) int { return d.get(40_000, "/small/", 10_000) }},
-	{"watch events, 256 bytes", func(d *driver) int { return d.watch(8000, "/watched/", 45, 256) }},
-	{"watch events, 4 KiB", func(d *driver) int { return d.watch(3000, "/medium/", 18, 4<<10) }},
+	{"watch events, 256 bytes", func(d *driver) int { return d.watch(8000, "/watched/", 45, 1, 256) }},
+	{"watch events, 900 watches", func(d *driver) int { return d.watch(600, "/shared/", 9, 100, 256) }},
+	{"watch events, 4 KiB", func(d *driver) int { return d.watch(3000, "/medium/", 18, 1, 4<<10) }},
 	{"put 64 KiB, 200 keys", func(d *driver) int { return d.put(1500, "/large/", 200, 64<<10) }},
 }
 
@@ -133,23 +147,51 @@ func (d *driver) get(requests int, prefix string, keys int) int {
 	})
 }
 
-// watch returns when each of some watches has got the events of all puts.
-func (d *driver) watch(puts int, prefix string, watches, size int) int {
+func (d *driver) list(requests int, prefix string, keys, length int) int {
+	return d.send(requests, func(c pb.KVClient) {
+		first := rand.N(keys - length)
+		must(c.Range(d.b.Context(), &pb.RangeRequest{Key: numbered(prefix, first), RangeEnd: numbered(prefix, first+length)}))
+	})
+}
+
+// watch opens streams with some watches each. It returns when each watch has got the events of all puts.
+func (d *driver) watch(puts int, prefix string, streams, watches, size int) int {
 	create := &pb.WatchCreateRequest{Key: []byte(prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(prefix))}
 	var watchers sync.WaitGroup
-	for i := range watches {
+	for i := range streams {
 		stream := must(pb.NewWatchClient(d.conns[i%len(d.conns)]).Watch(d.b.Context()))
-		must(0, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
-		must(stream.Recv())
+		for range watches {
+			must(0, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+			must(stream.Recv())
+		}
 		watchers.Go(func() {
-			for events := 0; events < puts; {
+			for events := 0; events < puts*watches; {
 				events += len(must(stream.Recv()).Events)
 			}
 		})
 	}
 	d.put(puts, prefix, 1000, size)
 	watchers.Wait()
-	return puts * watches
+	return puts * streams * watches
+}
+
+// startProfile records the nodes with perf, which also sees the kernel. It does nothing without the flag -perf.
+func startProfile(nodes []*node, load string) (stop func()) {
+	if *perfDir == "" {
+		return func() {}
+	}
+	var pids []string
+	for _, n := range nodes {
+		pids = append(pids, fmt.Sprint(n.process.Process.Pid))
+	}
+	file := filepath.Join(*perfDir, filepath.Base(nodes[0].kind)+" "+load)
+	perf := exec.Command("perf", "record", "-g", "--no-buildid", "--pid", strings.Join(pids, ","), "--output", file)
+	must(0, perf.Start())
+	time.Sleep(200 * time.Millisecond) // perf does not tell when it records
+	return func() {
+		must(0, perf.Process.Signal(os.Interrupt))
+		_ = perf.Wait() // it ends by the signal
+	}
 }
 
 // memoryOf returns the mean of a field in /proc/PID/status, in MiB.
