@@ -97,6 +97,8 @@ type folder struct {
 	entries []Entry
 	skipped []Skipped
 	errs    []error
+	// misnamed and hidden are the paths that may have a unit file by mistake, the upper ones first.
+	misnamed, hidden []string
 }
 
 func (f *folder) skip(file, reason string) { f.skipped = append(f.skipped, Skipped{file, reason}) }
@@ -168,6 +170,7 @@ func (f *folder) walk() error {
 		}
 		level = next
 	}
+	f.skipUnitLike()
 	return nil
 }
 
@@ -177,19 +180,18 @@ func (f *folder) addDirectory(dir string) (below []string, err error) {
 	for _, e := range entries {
 		name, file := e.Name(), path.Join(dir, e.Name())
 		owner, suffix := strings.TrimSuffix(name, path.Ext(name)), path.Ext(name)
-		info, unreadable := fs.Stat(f.dir, file)
-		switch isDir := unreadable == nil && info.IsDir(); {
-		case !isDir && unreadable == nil && !info.Mode().IsRegular() && hasType(name):
+		switch kind := f.typeOf(file, e); {
+		case !kind.IsDir() && !kind.IsRegular() && hasType(name):
 			f.skip(file, "it is masked, or not a regular file")
-		case !isDir:
+		case !kind.IsDir():
 			f.addFile(file)
 		case name == ".git", name == "node_modules":
 		case suffix == ".d" && hasType("."+owner), (suffix == ".wants" || suffix == ".requires") && hasType(owner):
 			f.addUnitDirectory(file, owner, suffix)
 		case name[0] == '.' && name != ".config": // such as the trash of a file manager
-			f.skipIfUnitLike(file, "its directory is hidden")
+			f.hidden = append(f.hidden, file)
 		case suffix == ".d":
-			f.skipIfUnitLike(file, wrongName)
+			f.misnamed = append(f.misnamed, file)
 		case !e.IsDir():
 			f.skip(file, "it is a link to a directory, which Podman does not search for units")
 		default:
@@ -210,7 +212,7 @@ func (f *folder) addFile(file string) {
 			f.addSource(s)
 		}
 	case !hasType(name):
-		f.skipIfUnitLike(file, wrongName)
+		f.misnamed = append(f.misnamed, file)
 	case name[0] == '.':
 		f.skip(file, "it is hidden")
 	case unit.CheckName(name) != nil:
@@ -250,22 +252,50 @@ func (f *folder) addUnitDirectory(dir, owner, suffix string) {
 	}
 }
 
-const wrongName = "its name is neither like web.container nor like web.container.d/port.conf"
+// typeOf follows a link. A broken link counts as a file, so that reading it gives the error.
+func (f *folder) typeOf(file string, e fs.DirEntry) fs.FileMode {
+	if e.Type() != fs.ModeSymlink {
+		return e.Type()
+	}
+	info, err := fs.Stat(f.dir, file)
+	if err != nil {
+		return 0
+	}
+	return info.Mode().Type()
+}
 
-// skipIfUnitLike names the files at a path that have the content of a unit file.
-func (f *folder) skipIfUnitLike(root, reason string) {
-	_ = fs.WalkDir(f.dir, root, func(file string, _ fs.DirEntry, _ error) error { // an unreadable file is no unit
-		if info, err := fs.Stat(f.dir, file); err != nil || !info.Mode().IsRegular() || info.Size() > 64<<10 {
-			return nil
+// maxGuesses limits the files that skipUnitLike looks at. A folder may also have the sources of a large program.
+const maxGuesses = 300
+
+// skipUnitLike names the misnamed and hidden files that have the content of a unit file.
+func (f *folder) skipUnitLike() {
+	left := maxGuesses
+	search := func(roots []string, reason string) {
+		for i := 0; i < len(roots) && left > 0; i++ {
+			_ = fs.WalkDir(f.dir, roots[i], func(file string, _ fs.DirEntry, _ error) error { // an unreadable file is no unit
+				if left == 0 {
+					return fs.SkipAll
+				}
+				left--
+				if f.isUnitLike(file) {
+					f.skip(file, reason)
+				}
+				return nil
+			})
 		}
-		text, _ := fs.ReadFile(f.dir, file)
-		parsed, warnings, _ := unit.Read(file, text)
-		if len(warnings) == 0 && slices.ContainsFunc(parsed.Options(), func(o unit.Option) bool {
-			return slices.Contains([]string{"Unit", "Service", "Timer", "Socket", "Container", "Pod", "Kube", "X-Fleet"}, o.Section)
-		}) {
-			f.skip(file, reason)
-		}
-		return nil
+	}
+	search(f.misnamed, "its name is neither like web.container nor like web.container.d/port.conf")
+	search(f.hidden, "its directory is hidden")
+}
+
+func (f *folder) isUnitLike(file string) bool {
+	if info, err := fs.Stat(f.dir, file); err != nil || !info.Mode().IsRegular() || info.Size() > 64<<10 {
+		return false
+	}
+	text, _ := fs.ReadFile(f.dir, file)
+	parsed, warnings, _ := unit.Read(file, text)
+	return len(warnings) == 0 && slices.ContainsFunc(parsed.Options(), func(o unit.Option) bool {
+		return slices.Contains([]string{"Unit", "Service", "Timer", "Socket", "Container", "Pod", "Kube", "X-Fleet"}, o.Section)
 	})
 }
 
