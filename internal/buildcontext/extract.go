@@ -26,6 +26,8 @@ func Extract(ctx context.Context, r io.Reader, dir string, reserve func(bytes in
 		return err
 	}
 	defer root.Close()
+	files := unpacker{root: root, buffer: make([]byte, 128<<10)}
+	defer files.close()
 	r = cancelable{ctx, r}
 	archive := tar.NewReader(r)
 	left := int64(MaxBytes)
@@ -48,30 +50,61 @@ func Extract(ctx context.Context, r io.Reader, dir string, reserve func(bytes in
 		if err := reserve(h.Size); err != nil {
 			return err
 		}
-		if err := create(root, h, archive); err != nil {
+		if err := files.create(h, archive); err != nil {
 			return err
 		}
 	}
 	return fmt.Errorf("there are more than %d files", maxFiles)
 }
 
-func create(root *os.Root, h *tar.Header, content io.Reader) error {
+// unpacker creates the entries of an archive. It keeps the last folder open, because an os.Root opens each folder
+// of a path again for each call.
+type unpacker struct {
+	root   *os.Root
+	name   string   // of folder
+	folder *os.Root // nil before the first entry
+	buffer []byte
+}
+
+func (u *unpacker) close() {
+	if u.folder != nil {
+		_ = u.folder.Close() // nothing was written to it
+		u.folder = nil
+	}
+}
+
+func (u *unpacker) enter(name string) (err error) {
+	if u.folder != nil && u.name == name {
+		return nil
+	}
+	u.close()
+	if err := u.root.MkdirAll(name, 0o755); err != nil {
+		return err
+	}
+	u.name = name
+	u.folder, err = u.root.OpenRoot(name)
+	return err
+}
+
+func (u *unpacker) create(h *tar.Header, content io.Reader) error {
 	name := path.Clean(h.Name)
-	err := root.MkdirAll(path.Dir(name), 0o755)
+	err := u.enter(path.Dir(name))
 	if err != nil {
 		return err
 	}
+	in := u.root
 	switch h.Typeflag {
 	case tar.TypeXGlobalHeader:
 		return nil
 	case tar.TypeSymlink:
-		return root.Symlink(h.Linkname, name)
+		return u.root.Symlink(h.Linkname, name)
 	case tar.TypeLink:
-		return root.Link(h.Linkname, name)
+		return u.root.Link(h.Linkname, name)
 	case tar.TypeDir:
-		err = root.MkdirAll(name, 0o755)
+		err = u.root.MkdirAll(name, 0o755)
 	case tar.TypeReg:
-		err = writeFile(root, name, content)
+		in, name = u.folder, path.Base(name)
+		err = u.writeFile(name, content)
 	default:
 		err = fmt.Errorf("%s is neither a file, a folder nor a link", name)
 	}
@@ -79,14 +112,14 @@ func create(root *os.Root, h *tar.Header, content io.Reader) error {
 		return err
 	}
 	mode := h.FileInfo().Mode() &^ fs.ModeType
-	return errors.Join(root.Chmod(name, mode), root.Chtimes(name, time.Time{}, h.ModTime))
+	return errors.Join(in.Chmod(name, mode), in.Chtimes(name, time.Time{}, h.ModTime))
 }
 
-func writeFile(root *os.Root, name string, content io.Reader) error {
-	f, err := root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+func (u *unpacker) writeFile(name string, content io.Reader) error {
+	f, err := u.folder.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("in %s: %w", u.name, err)
 	}
-	_, err = io.Copy(f, content)
+	_, err = io.CopyBuffer(struct{ io.Writer }{f}, content, u.buffer) // File.ReadFrom would allocate its own buffer
 	return errors.Join(err, f.Close())
 }
