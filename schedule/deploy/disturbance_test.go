@@ -463,6 +463,19 @@ func TestLaterTrialsOverlapAndStillTakeTheReleaseBack(t *testing.T) {
 	})
 }
 
+func TestTheFirstReplicaOfEachReleaseHasItsTrialAlone(t *testing.T) {
+	simulate(t, func(w *world) {
+		for version := range 3 {
+			folder := w.project(fmt.Sprintf("\n  web: {image: a, restart: always, environment: {V: %d}, deploy: {replicas: 5}}\n", version))
+			begin := time.Now()
+			w.ok(applyFolder(w.Context(), w.client, folder))
+			if took := time.Since(begin); version > 0 && (took < 2*trial.DefaultGrace || took > 3*trial.DefaultGrace) {
+				w.Errorf("version %d: got a rollout of %v, want two trials of %v", version, took, trial.DefaultGrace)
+			}
+		}
+	})
+}
+
 func (w *world) hashesOfWebs() (all []unit.Hash) {
 	for i := range 4 {
 		u, err := w.reg.Unit(w.Context(), fmt.Sprintf("web@%d.service", i+1))

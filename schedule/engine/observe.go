@@ -103,9 +103,17 @@ func (r *rollouts) keeps(u record.Unit) []string {
 // isProven returns stored.Rollout.IsProven for a rollout that begins.
 func (r *rollouts) isProven(u record.Unit, group []record.Unit) bool {
 	return u.Hash != u.Rollout.New && slices.ContainsFunc(group, func(other record.Unit) bool {
-		hasPassed := other.Rollout != nil && other.Rollout.State == record.RolloutComplete && other.Hash == u.Rollout.New
-		return hasPassed && other.DesiredState == record.Launched && trial.Works(r.verdict(other.Name))
+		hasPassed := other.Rollout != nil && other.Rollout.State == record.RolloutComplete
+		return hasPassed && hasNextVersion(other, u) && other.DesiredState == record.Launched && trial.Works(r.verdict(other.Name))
 	})
+}
+
+// hasNextVersion reports whether a complete rollout has brought the other unit the version for which u waits. The files
+// of Compose replicas differ in their numbers, but a release changes them all at once.
+func hasNextVersion(other, u record.Unit) bool {
+	a, b := u.Profile.Compose, other.Profile.Compose
+	isReplica := a.IsSet() && a.Project == b.Project && a.Name == b.Name
+	return other.Hash == u.Rollout.New || isReplica && other.Rollout.Stored.Index > u.Rollout.Stored.Index
 }
 
 // isBack reports whether a unit with a proven file does its work again, although its trial goes on.

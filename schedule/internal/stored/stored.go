@@ -47,7 +47,7 @@ type Rollout struct {
 	Changed time.Time
 	// IsUndo is true if the rollout takes back the one before it.
 	IsUndo bool
-	// IsProven is true if another instance has passed its trial with the new file. This one then counts as available, and
+	// IsProven is true if another instance has passed its trial with the new version. This one then counts as available, and
 	// gets traffic, as soon as it works.
 	IsProven bool
 	// Links are those of the new file. They are nil if they are unchanged.
