@@ -467,10 +467,22 @@ func TestTheFirstReplicaOfEachReleaseHasItsTrialAlone(t *testing.T) {
 	simulate(t, func(w *world) {
 		for version := range 3 {
 			folder := w.project(fmt.Sprintf("\n  web: {image: a, restart: always, environment: {V: %d}, deploy: {replicas: 5}}\n", version))
-			begin := time.Now()
-			w.ok(applyFolder(w.Context(), w.client, folder))
-			if took := time.Since(begin); version > 0 && (took < 2*trial.DefaultGrace || took > 3*trial.DefaultGrace) {
-				w.Errorf("version %d: got a rollout of %v, want two trials of %v", version, took, trial.DefaultGrace)
+			plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
+			w.ok(err)
+			var starts []time.Time
+			started := map[string]bool{}
+			w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{Report: func(e deploy.Event) {
+				if r := e.Rollout; r != nil && r.State == record.RolloutUpdating && !started[r.Unit] {
+					started[r.Unit] = true
+					starts = append(starts, time.Now())
+				}
+			}}))
+			var waits []bool
+			for i := 1; i < len(starts); i++ {
+				waits = append(waits, starts[i].Sub(starts[i-1]) >= trial.DefaultGrace)
+			}
+			if version > 0 {
+				w.want(waits, `\[true false false false\]`)
 			}
 		}
 	})
