@@ -270,6 +270,27 @@ func TestAFollowerIgnoresAReadIndexOfAnEarlierTerm(t *testing.T) {
 	})
 }
 
+func TestACommandWaitsForOthersOnlyRightAfterALargeEntry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a").startAll()
+		c.propose("a", "first")
+		time.Sleep(time.Second + time.Millisecond) // between two ticks
+		for i, step := range []struct {
+			pause    time.Duration
+			commands int
+			want     time.Duration
+		}{{0, 20, 0}, {0, 20, 0}, {0, 1, time.Millisecond}, {0, 1, 0}, {0, 20, 0}, {time.Second, 1, 0}} {
+			time.Sleep(step.pause)
+			start := time.Now()
+			c.nodes["a"].ProposeMany(t.Context(), make([][]byte, step.commands))
+			if got := time.Since(start); got != step.want {
+				t.Errorf("step %d: %d commands take %v, want %v", i, step.commands, got, step.want)
+			}
+		}
+	})
+}
+
 func TestConcurrentCommandsAreAppliedOnceAndInTheSameOrder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

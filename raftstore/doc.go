@@ -67,7 +67,8 @@
 //     completes the caller.
 //
 // While an entry is not committed, new commands gather for the next one, for a millisecond at
-// most. So entries grow with the load, and no command waits on an idle cluster.
+// most. The callers of a large entry get the same time to share the next one. So entries grow with
+// the load, and no command waits on an idle cluster.
 //
 // # How fast it is
 //

@@ -194,7 +194,7 @@ func isLateAnswer(m *raftpb.Message) bool {
 // batch.
 func (n *Node) mayAppend() bool {
 	return n.inFlight.Load() < maxAppendsInFlight && n.inDoubt.size() <= n.cfg.MaxUncommittedBytes &&
-		n.delay.allows(n.raft.BasicStatus().GetCommit())
+		n.delay.allows(n.raft.BasicStatus().GetCommit(), n.proposals.len())
 }
 
 // appendProposals puts all waiting commands into one log entry, if this member leads.
@@ -215,15 +215,16 @@ func (n *Node) appendProposals(st *loopState) bool {
 		return false // the clock has not yet followed all stamps of earlier leaders
 	}
 	if !n.mayAppend() {
-		// The loop runs again after the next commit, a finished append or the timer.
-		n.delay.waiting.Store(true)
+		// The loop runs again after the next commit, a finished append or the timer. Once the previous
+		// entry is committed, each new command must run the loop, because it may complete the batch.
+		n.delay.waiting.Store(n.raft.BasicStatus().GetCommit() < n.delay.last)
 		return false
 	}
 	calls := n.proposals.take()
 	if len(calls) == 0 {
 		return false
 	}
-	n.delay.sent()
+	n.delay.sent(len(calls))
 	cmds := make([][]byte, len(calls))
 	for i, c := range calls {
 		cmds[i] = c.cmd
@@ -505,28 +506,42 @@ func (q *workQueue) take() []work {
 	return batch
 }
 
-// maxBatchDelay is the maximum time that a command waits for an earlier entry to commit.
-const maxBatchDelay = time.Millisecond
+const (
+	// maxBatchDelay is the maximum time that a command waits for its batch.
+	maxBatchDelay = time.Millisecond
+	// busyBatch is the number of commands from which an entry shows that many callers are at work.
+	busyBatch = 8
+)
 
 // batchDelay collects commands into larger log entries, because each entry costs every member a
 // sync and a few messages. New commands wait until the previous entry is committed, but at most
 // for maxBatchDelay.
 //
+// If no command has arrived during the commit of a busyBatch, its callers were probably all in that entry.
+// New commands then wait until they are as many, with the same limit. Otherwise the first caller that
+// comes back would get an entry of its own, and delay all others.
+//
 // All fields except waiting are guarded by loopMu.
 type batchDelay struct {
 	// waiting is true while commands are held back. The loop is sure to run again in that case,
 	// so a goroutine that queues another command can skip runOnce.
-	waiting atomic.Bool
-	last    uint64 // index of the last entry given to the log
-	timer   *time.Timer
-	started bool // the timer runs
-	expired bool // the timer has run out, or a tick has passed
+	waiting  atomic.Bool
+	last     uint64 // index of the last entry given to the log
+	expected int    // commands in the previous entry, or 0 if a command has waited for its commit
+	timer    *time.Timer
+	started  bool // the timer runs
+	expired  bool // the timer has run out, or a tick has passed
 }
 
-// allows reports whether the delay is over: the previous entry is committed, or the timer has
-// expired. If not, it makes sure that the timer runs.
-func (d *batchDelay) allows(commit uint64) bool {
-	if commit >= d.last || d.expired {
+// allows reports whether the delay is over: the previous entry is committed and enough commands
+// are queued, or the timer has expired. If not, it makes sure that the timer runs.
+func (d *batchDelay) allows(commit uint64, queued int) bool {
+	switch {
+	case d.expired:
+		return true
+	case commit < d.last:
+		d.expected = 0 // commands that wait for a commit must not wait again
+	case d.expected < busyBatch || queued >= d.expected:
 		return true
 	}
 	if !d.started {
@@ -537,7 +552,8 @@ func (d *batchDelay) allows(commit uint64) bool {
 }
 
 // sent resets the delay for the next batch. Call it when the queued commands go into the log.
-func (d *batchDelay) sent() {
+func (d *batchDelay) sent(commands int) {
+	d.expected = commands
 	if d.started {
 		d.timer.Stop()
 	}
