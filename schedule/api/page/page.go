@@ -234,7 +234,7 @@ func (p *Page) follow(w http.ResponseWriter, r *http.Request) {
 	timer := time.AfterFunc(0, fetch)
 	defer timer.Stop()
 	for last := ""; ; {
-		news := ""
+		event, news := "", ""
 		select {
 		case <-r.Context().Done():
 			return
@@ -244,12 +244,18 @@ func (p *Page) follow(w http.ResponseWriter, r *http.Request) {
 				return
 			}
 			v, _ := p.read(r, s)
-			if content := p.render("content", v); content != last {
-				last, news = content, content
+			content := strings.ReplaceAll(p.render("content", v), "\r", "") // as the browser gets it
+			switch last {
+			case content:
+			case "":
+				news = content
+			default:
+				event, news = "patch", patch(last, content)
 			}
+			last = content
 			timer.Reset(time.Until(s.expires))
 		}
-		sendEvent(w, "", news)
+		sendEvent(w, event, news)
 	}
 }
 

@@ -23,14 +23,19 @@ function followContent() {
   const query = new URLSearchParams(location.search);
   query.set("access", main.dataset.access);
   content = new EventSource(`${location.pathname}?${query}`);
-  let hasHeard = false;
+  let hasHeard = false, shown = "";
   awaitEvent();
-  content.onmessage = (event) => {
+  content.onmessage = (event) => hear(event.data);
+  content.addEventListener("patch", (event) => hear(applyPatch(shown, event.data)));
+  const hear = (html) => {
     hasHeard = true;
     offline.hidden = true;
     lastHeard = new Date();
     awaitEvent();
-    if (event.data) show(event.data);
+    if (html) {
+      shown = html;
+      show(html);
+    }
     followJournal();
   };
   content.onerror = () => {
@@ -43,6 +48,16 @@ function followContent() {
     awaitEvent(); // in case the new page never arrives
     location.replace(location.pathname + location.search);
   });
+}
+
+// applyPatch returns the next content. patch.go describes the steps.
+function applyPatch(last, steps) {
+  const old = last.split("\n");
+  return steps.split("\n").flatMap((step) => {
+    if (step[0] === "+") return [step.slice(1)];
+    const [first, count] = step.slice(1).split(" ").map(Number);
+    return old.slice(first, first + count);
+  }).join("\n");
 }
 
 function awaitEvent() {
