@@ -237,7 +237,8 @@ func (v *view) read(r *Range) (Result, error) {
 				kept.Value = nil
 			}
 			if !r.single() {
-				kept.Key, kept.Value = memory.copy(kept.Key), v.keepValue(&kept, &memory)
+				kept.Key = memory.copy(kept.Key)
+				kept.Value = v.keepValue(&kept, &memory)
 				if n := len(res.KeyValues); n == cap(res.KeyValues) && n < 128 { // append alone would copy seven times
 					res.KeyValues = slices.Grow(res.KeyValues, max(7*n, 16))
 				}

@@ -11,9 +11,10 @@ import (
 // Content has all that a client can read. It leaves out the compacted history, which is about to be deleted.
 func (section) Content(r pebble.Reader) (state.ContentRule, error) {
 	h, err := readHead(r)
+	isReadable := func(revision int64) bool { return h.compacted < revision && revision <= h.revision }
 	return func(key, value []byte) ([]byte, bool, error) {
 		isHistory := key[0] == tableUndo || key[0] == tableLog
-		if isHistory && (lastNumber(key) <= h.compacted || lastNumber(key) > h.revision) {
+		if isHistory && !isReadable(lastNumber(key)) {
 			return nil, false, nil
 		}
 		switch key[0] {
