@@ -107,7 +107,7 @@ func conntrack(ctx context.Context, f nftables.TableFamily, kind uint16, flags n
 	}
 	var flows []Flow
 	for _, m := range answers {
-		if m.Header.Type == netlink.Error || len(m.Data) < len(header) { // an acknowledgement
+		if len(m.Data) < len(header) {
 			continue
 		}
 		entry, err := decodeFlow(m.Data[len(header):])
