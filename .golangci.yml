@@ -57,14 +57,14 @@ linters:
       rules:
         internal:
           list-mode: lax
-          files: ["${base-path}/internal/**", "!${base-path}/internal/{systemtest,twin}/**"]
+          files: ["${base-path}/internal/**", "!${base-path}/internal/{systemtest,twin,logfilter}/**"]
           allow: [github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: internal imports no other folder}]
         twin:
           list-mode: lax
-          files: ["${base-path}/internal/twin/**"]
+          files: ["${base-path}/internal/{twin,logfilter}/**"]
           allow: [github.com/strakeproject/strake/unit$]
-          deny: [{pkg: github.com/strakeproject/strake, desc: "twin serves unit/quadlet and schedule, so it imports only package unit"}]
+          deny: [{pkg: github.com/strakeproject/strake, desc: "twin and logfilter serve unit/quadlet and other folders, so they import only package unit"}]
         raftstore:
           list-mode: lax
           files: ["${base-path}/raftstore/**"]

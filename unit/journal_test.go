@@ -16,7 +16,10 @@ func TestASearchKeepsTheNoticesAboutDroppedLines(t *testing.T) {
 		}
 	}
 	var got []int64
-	for e := range (unit.JournalOptions{Grep: "error", Since: time.Unix(1, 0), Until: time.Unix(3, 0)}).Filter(entries) {
+	for e, err := range (unit.JournalOptions{Grep: "error", Since: time.Unix(1, 0), Until: time.Unix(3, 0)}).Filter(entries) {
+		if err != nil {
+			t.Fatal(err)
+		}
 		got = append(got, e.Time.Unix(), int64(e.Dropped()))
 	}
 	if want := []int64{2, 22501, 4, 22501}; !slices.Equal(got, want) {

@@ -68,7 +68,7 @@ func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) er
 	case err = <-ended:
 	case <-ctx.Done():
 		select {
-		case <-ended:
+		case <-ended: //nolint:errcheck // the end of ctx is the cause
 		case <-time.After(2 * s.Grace): // a process that waits for a dead disk outlives the signal
 		}
 		err = ctx.Err()

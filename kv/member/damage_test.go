@@ -419,9 +419,9 @@ func TestANewMemberServesNoKeyBeforeItHasCaughtUp(t *testing.T) {
 			mustDo(t, err)
 			set(t, m, "/other", "x")
 			set(t, m, "/color", "red")
-			for ev := range watch.Events {
-				if ev.PrevNode == nil {
-					t.Errorf("a watch from now on has reported the old write %+v", ev)
+			for ev, err := range watch.Events {
+				if err != nil || ev.PrevNode == nil {
+					t.Errorf("a watch from now on has reported the old write %+v, or the error %v", ev, err)
 				}
 				break
 			}

@@ -139,8 +139,8 @@ func (f *follower) readPast(ctx context.Context, places LogPlaces, yield func(Lo
 			}
 		}
 	}
-	for l := range LastLines(all, cmp.Or(opts.Lines, 10), places.Earlier) {
-		if !yield(l, nil) {
+	for l, err := range LastLines(all, cmp.Or(opts.Lines, 10), places.Earlier) {
+		if !yield(l, err) {
 			return false
 		}
 	}

@@ -139,7 +139,10 @@ func TestWatchAndJournalFollowTheChanges(t *testing.T) {
 			}
 		}()
 		go func() {
-			for e := range r.Journal(t.Context(), "a.service", unit.JournalOptions{Lines: 1, Follow: true}) {
+			for e, err := range r.Journal(t.Context(), "a.service", unit.JournalOptions{Lines: 1, Follow: true}) {
+				if err != nil && t.Context().Err() == nil {
+					t.Error(err)
+				}
 				lines = append(lines, e.Message)
 			}
 		}()

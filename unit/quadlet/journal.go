@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/logfilter"
 	"github.com/strakeproject/strake/internal/logorder"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/internal/wait"
@@ -86,7 +87,7 @@ func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logorder
 			return r.runner.Journal(ctx, services[i], o)
 		}
 		return func(yield func(logorder.Line[unit.JournalEntry]) bool) {
-			for line, err := range logorder.Only(isNoEvent, opts, read) {
+			for line, err := range logfilter.Only(isNoEvent, opts, read) {
 				if err == nil {
 					cursors[services[i]].Advance(line.Time, line.Message)
 				}
