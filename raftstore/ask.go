@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 )
 
@@ -27,7 +26,7 @@ func (n *Node) AskLeader(ctx context.Context, request []byte) ([]byte, error) {
 		}
 		if err := n.awaitLeader(ctx, changed); err != nil {
 			if leader == 0 {
-				err = errors.Join(ErrNoLeader, err)
+				err = n.noLeader(err)
 			}
 			return nil, fmt.Errorf("ask the leader: %w", err)
 		}

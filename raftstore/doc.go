@@ -1,8 +1,8 @@
 // Package raftstore replicates a state machine over a few members with raft. It survives
 // crashes, and the loss of any minority of the members.
 //
-// You write three functions: apply a command, save the state, load the state. The package brings
-// raft, the log and the connections between the members:
+// You write three functions: apply a command, save the state, load the state. Package raftserver adds
+// the log and the connections between the members:
 //
 //	sum := 0
 //	apply := func(c raftstore.Command) []byte {
@@ -12,29 +12,19 @@
 //	}
 //	save := func(w io.Writer) error { _, err := fmt.Fprint(w, sum); return err }
 //	load := func(r io.Reader) error { _, err := fmt.Fscan(r, &sum); return err }
-//	node, err := raftstore.Open(ctx, raftstore.Config{
-//		Dir: dir, Name: "a", Initial: members, // the same list on each member
-//		StateMachine: raftstore.InMemory(apply, save, load), Log: log, Transport: transport,
+//	node, err := raftserver.Open(ctx, raftserver.Config{
+//		Dir: dir, URL: "http://10.0.0.2:2380", Join: []string{"http://10.0.0.1:2380"}, // the first member has no Join
+//		StateMachine: raftstore.InMemory(apply, save, load),
 //	})
 //	result, err := node.Propose(ctx, []byte("40")) // "40"
 //
-// The Example is the complete program. examples/counter has three members and an HTTP API.
+// [Node.Propose] replicates a command and returns the state machine's result, on any member. After
+// [Node.ReadBarrier], a read of the local state is linearizable. examples/statemachine is a whole program, and
+// package raftsim tests your state machine with crashes.
 //
-// # What you get
-//
-// A [Node]. [Node.Propose] replicates a command and returns the state machine's result, on any
-// member. After [Node.ReadBarrier] a read of the local state is linearizable.
-// [Node.AddLearner], [Node.Promote] and [Node.Remove] change the members. [Node.Close] ends the
-// node.
-//
-// # What you owe
-//
-//   - A deterministic state machine. [InMemory] makes one of three functions, for a state that
-//     fits into memory. For a state in files implement [Snapshotter].
-//   - A directory for each member, a [LogStore] such as seglog, and a [Transport] such as
-//     httppeer, which you serve on the member's URL.
-//   - The same Config.Initial on all members of a new cluster. A member that joins later needs
-//     AddLearner first, and Config.Join. A restarted member finds both in its directory.
+// The state machine must be deterministic. [InMemory] is for a state that fits into memory. For a state in files,
+// implement [Snapshotter]. Before a version of your program adds a command, set Config.Levels: the command is then
+// refused until all members know it.
 //
 // # What is promised
 //
@@ -53,49 +43,9 @@
 //     applied this record accepts any disk. So a member that was down since the first start
 //     could form a majority with a member whose disk was wiped.
 //
-// # Upgrades
+// # Your own parts
 //
-// The members of a cluster may run different versions of your program. Before a version adds a command,
-// set Config.Levels, see [Levels]. The command is then refused until all members know it.
-//
-// # How a command travels
-//
-//  1. Propose puts it into a queue. A follower sends it to the leader's queue.
-//  2. The leader's raft loop puts all commands in the queue into one log entry.
-//  3. The append goroutine writes and syncs the entry, while it is sent to the other members.
-//  4. When a majority has it on disk, the apply goroutine gives it to the state machine and
-//     completes the caller.
-//
-// While an entry is not committed, new commands gather for the next one, for a millisecond at
-// most. The callers of a large entry get the same time to share the next one. So entries grow with
-// the load, and no command waits on an idle cluster.
-//
-// # How fast it is
-//
-// The table shows the medians of
-//
-//	go test -run - -bench . -count 3 ./raftstore
-//
-// All members run in one process on 2 shared cores of a Xeon at 2 GHz. Their logs are on one
-// disk, where a synced append takes about 125 µs. Messages stay in memory, and a command has
-// 256 bytes. The figures are medians.
-//
-//	                                   1 member    3 members
-//	1 proposer, median latency         219 µs      448 µs
-//	256 proposers, commands/s          138,000     67,000
-//	  CPU of all members, each         8.4 µs      16 µs
-//	128 readers a core, ReadBarrier/s              477,000
-//
-// The machine is shared, so these numbers vary by a third from one hour to the next.
-//
-// The benchmarks of internal/bigstate measure how fast a member opens, copies and sends a
-// state of 1 GiB.
-//
-// # Testing
-//
-// raftsim is a network and a disk in memory for tests of your own state machine.
-// This package's own tests simulate whole clusters step by step. A seed decides when
-// crashes, partitions, snapshots and changes of membership happen. To run more seeds:
-//
-//	go test ./raftstore -run Simulated -raftstore.seeds=10000
+// [Open] takes a [LogStore] such as seglog, and a [Transport] such as httppeer, which you serve on the member's URL. Give
+// all members of a new cluster the same Config.Initial. A later member needs [Node.AddLearner], Config.Join and
+// [Node.Promote]. A restarted member finds its cluster in its directory. examples/counter does all that by hand.
 package raftstore

@@ -170,6 +170,8 @@ const (
 // Transport carries messages between the members of a cluster: httppeer over HTTP, raftsim in
 // memory for tests. The node calls SetPeer before and after Start, and all other methods only
 // after Start. Several calls can run at the same time.
+//
+// If a Transport has the method "Unreachable() error", the node adds its result to ErrNoLeader.
 type Transport interface {
 	// Start begins to deliver messages to h. It is called once.
 	Start(self Member, clusterID uint64, h Handler) error

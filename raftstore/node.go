@@ -21,7 +21,19 @@ import (
 
 // Node is this process's member of a cluster. All methods are safe for concurrent use.
 //
-// Its goroutines end with ctx:
+// A command travels in these steps:
+//
+//  1. Propose puts it into a queue. A follower sends it to the leader's queue.
+//  2. The leader's raft loop puts all commands in the queue into one log entry.
+//  3. The append goroutine writes and syncs the entry, while it is sent to the other members.
+//  4. When a majority has it on disk, the apply goroutine gives it to the state machine and
+//     completes the caller.
+//
+// While an entry is not committed, new commands gather for the next one, for a millisecond at
+// most. The callers of a large entry get the same time to share the next one. So entries grow with
+// the load, and no command waits on an idle cluster.
+//
+// The goroutines of a Node run until Close, or until the node fails:
 //
 //		callers --commands--> proposals --entries--> loop --MsgStorageAppend--> append --+
 //		transport --messages--> inbox ------------> loop <-----responses in inbox--------+

@@ -79,9 +79,22 @@ func (n *Node) route(ctx context.Context, kind callKind, cmd []byte) Outcome {
 			return out
 		}
 		if err := n.awaitLeader(ctx, changed); err != nil {
+			if errors.Is(out.Err, ErrNoLeader) {
+				return Outcome{Err: n.noLeader(err)}
+			}
 			return Outcome{Err: errors.Join(out.Err, err)}
 		}
 	}
+}
+
+// noLeader returns the error of a wait for a leader that has ended.
+func (n *Node) noLeader(ended error) error {
+	if t, ok := n.cfg.Transport.(interface{ Unreachable() error }); ok {
+		if reasons := t.Unreachable(); reasons != nil { // %v: a peer's refusal must not change what the error matches
+			return fmt.Errorf("%w (%v): %w", ErrNoLeader, reasons, ended)
+		}
+	}
+	return fmt.Errorf("%w: %w", ErrNoLeader, ended)
 }
 
 // isLost reports whether a command was certainly not applied, so that a retry is safe.

@@ -3,7 +3,6 @@ package raftstore
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"sync"
 )
@@ -38,11 +37,7 @@ func (n *Node) confirmRead(ctx context.Context) (uint64, error) {
 	case <-n.ctx.Done():
 		return 0, ErrStopped
 	case <-ctx.Done():
-		err := ctx.Err()
-		if leader, _ := n.leader.get(); leader == 0 {
-			err = errors.Join(ErrNoLeader, err)
-		}
-		return 0, fmt.Errorf("read barrier: %w", err)
+		return 0, fmt.Errorf("read barrier: %w", plumbing{n}.Explain(ctx.Err()))
 	}
 	return round.index, round.err
 }

@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -30,7 +29,7 @@ func (m *Member) lead(ctx context.Context, term uint64) {
 	wg.Go(func() { m.expireNodes(ctx) })
 	wg.Go(func() { m.expireLeases(ctx, term) })
 	wg.Go(func() { friend.Of(m.v3).Lead(ctx, term) })
-	wg.Go(func() { m.promoteLearners(ctx) })
+	wg.Go(func() { friend.Of(m.node).PromoteLearners(ctx) })
 	wg.Go(func() { m.dropRemovedMembers(ctx) })
 	wg.Wait()
 }
@@ -53,26 +52,6 @@ func (m *Member) expireNodes(ctx context.Context) {
 			if wait.Sleep(ctx, m.cfg.HeartbeatInterval) != nil {
 				return
 			}
-		}
-	}
-}
-
-// promoteLearners makes each learner a voter when it has caught up.
-func (m *Member) promoteLearners(ctx context.Context) {
-	for {
-		pause := wait.UntilBeat(m.ElectionTimeout())
-		for _, l := range m.node.Members() {
-			if l.Learner {
-				pause = m.cfg.HeartbeatInterval
-			}
-			// Promote a learner only after the cluster has recorded its disk ID. The ID
-			// reveals a voter that comes back with an empty disk and has forgotten its votes.
-			if l.Learner && l.Storage != 0 && m.recentlyActive(l.ID) {
-				m.promote(ctx, l.ID)
-			}
-		}
-		if wait.Sleep(ctx, pause) != nil {
-			return
 		}
 	}
 }
@@ -105,28 +84,6 @@ func (m *Member) dropStaleAttributes(ctx context.Context) {
 		if _, err := tree.Proposer(m.propose).Do(ctx, c); err != nil {
 			m.warnUnlessStopped(ctx, "failed to drop the attributes of a removed member, retrying at the next membership change", err)
 		}
-	}
-}
-
-// recentlyActive reports whether this leader has recently received a message from a
-// member.
-func (m *Member) recentlyActive(id uint64) bool {
-	return slices.ContainsFunc(m.node.Status().Peers, func(p raftstore.PeerStatus) bool { return p.ID == id && p.Active })
-}
-
-// promote makes a learner a voter if it has caught up.
-func (m *Member) promote(ctx context.Context, id uint64) {
-	ctx, cancel := m.withTimeout(ctx)
-	defer cancel()
-	err := m.node.Promote(ctx, id)
-	switch {
-	case err == nil:
-		m.cfg.Logger.Info("new member has caught up and is now a voter", "member", fmt.Sprintf("%x", id))
-	case errors.Is(err, raftstore.ErrNotCaughtUp), errors.Is(err, raftstore.ErrWouldLoseQuorum),
-		errors.Is(err, raftstore.ErrMemberExists), errors.Is(err, raftstore.ErrUnknownMember):
-		// Not caught up yet, or promoted or removed by another call.
-	default:
-		m.warnUnlessStopped(ctx, "failed to promote a new member, retrying", err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // Log returns the indexes of the first and last entry of the member's log.
@@ -19,7 +20,9 @@ func (m *Member) Snapshots() uint64 { return friend.Of(m.node).Stats().Snapshots
 
 // RecentlyActive reports whether this member leads and has recently heard from another
 // one.
-func (m *Member) RecentlyActive(id uint64) bool { return m.recentlyActive(id) }
+func (m *Member) RecentlyActive(id uint64) bool {
+	return slices.ContainsFunc(m.Status().Peers, func(p raftstore.PeerStatus) bool { return p.ID == id && p.Active })
+}
 
 // Published reports whether the cluster stores attributes of a member.
 func (m *Member) Published(id uint64) bool {

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +42,8 @@ type PeerStats struct {
 	Dropped uint64
 	// Reconnects counts how often a broken stream to the peer was opened again.
 	Reconnects uint64
+	// Err is the last failure of a stream, such as a wrong certificate. It is nil while all streams are open.
+	Err error
 
 	roundTrips
 }
@@ -56,6 +60,20 @@ func (t *Transport) Peers() []PeerStats {
 	}
 	slices.SortFunc(all, func(a, b PeerStats) int { return cmp.Compare(a.ID, b.ID) })
 	return all
+}
+
+// Unreachable returns nil, or one error with PeerStats.Err of each peer that has one. A Node adds it to ErrNoLeader.
+func (t *Transport) Unreachable() error {
+	var reasons []string
+	for _, p := range t.Peers() {
+		if p.Err != nil {
+			reasons = append(reasons, fmt.Sprintf("member %s: %v", p.Name, p.Err))
+		}
+	}
+	if reasons == nil {
+		return nil
+	}
+	return errors.New(strings.Join(reasons, "; "))
 }
 
 // peer is the client side of the connections to another member.
@@ -127,6 +145,7 @@ func (p *peer) stats(now time.Time) PeerStats {
 	s := p.traffic.stats(now)
 	s.ID, s.Name = p.id, p.String()
 	s.Queued = p.control.queue.size() + p.bulk.queue.size()
+	s.Err = p.reachability.failure()
 	return s
 }
 
@@ -203,6 +222,7 @@ type reachability struct {
 	wasOpen  map[string]bool // kinds of streams that have been open before
 	down     map[string]bool // kinds of streams that are broken now
 	reported bool            // the loss of the peer was logged
+	last     error           // of the stream that has failed last; nil while down is empty
 }
 
 func newReachability() *reachability {
@@ -215,6 +235,7 @@ func (r *reachability) streamLost(kind string, err error, log func(slog.Level)) 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.down[kind] = true
+	r.last = err
 	starting := !r.wasOpen[kind] && time.Since(r.created) < startupGrace && isStartupError(err)
 	if r.reported || starting {
 		log(slog.LevelDebug)
@@ -231,11 +252,20 @@ func (r *reachability) streamOpened(kind string) bool {
 	defer r.mu.Unlock()
 	r.wasOpen[kind] = true
 	delete(r.down, kind)
+	if len(r.down) == 0 {
+		r.last = nil
+	}
 	if !r.reported || len(r.down) > 0 {
 		return false
 	}
 	r.reported = false
 	return true
+}
+
+func (r *reachability) failure() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.last
 }
 
 // errNotServing means that the peer answered 503: its Transport has not started yet or

@@ -1,0 +1,29 @@
+// Package raftserver runs one member of a raftstore cluster with one call: it opens the log, serves the other members,
+// and joins the cluster.
+//
+//	node, err := raftserver.Open(ctx, raftserver.Config{
+//		Dir:          "/var/lib/sums",
+//		URL:          "https://10.0.0.1:2380",
+//		Initial:      []string{"https://10.0.0.1:2380", "https://10.0.0.2:2380", "https://10.0.0.3:2380"},
+//		CertFile:     "member.pem", KeyFile: "member.key", CAFile: "ca.pem",
+//		StateMachine: raftstore.InMemory(apply, save, load),
+//	})
+//	if err != nil {
+//		log.Fatal(err)
+//	}
+//	defer node.Close(ctx)
+//	result, err := node.Propose(ctx, []byte("40"))
+//
+// The result is a [raftstore.Node]. examples/statemachine is a whole program.
+//
+// # Changing the members
+//
+//   - To add a member, open it with Config.Join. It gets its vote when it has caught up.
+//   - To remove a member, call Node.Remove on any member.
+//   - To replace a member that has lost its directory, remove it, and let it join again.
+//
+// # Who may join
+//
+// With a CAFile, each holder of a certificate from that authority may join, at a host that its certificate names. So give
+// the cluster an authority of its own. Without TLS, each host that reaches a member may join, read and write.
+package raftserver
