@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,18 +32,21 @@ type Config struct {
 	// Default: a directory in DataDir.
 	LogDir string
 
-	// PeerListeners accept the connections of peers; see Listen. The Member closes
-	// them. A cluster with one member needs none.
-	PeerListeners []net.Listener
-	// PeerTLS makes the members talk over TLS and authenticate each other. All peer
-	// URLs must then be https, and PeerListeners must use the same settings; see
-	// ListenTLS. Default: no TLS, http only.
+	// PeerCertFile and PeerKeyFile are this member's certificate and key in PEM, for use as a server and as a client.
+	// PeerCAFile has the authority of all members. All peer URLs must then be https. Changed files count from the next
+	// connection on. Default: no TLS, http only.
+	PeerCertFile, PeerKeyFile, PeerCAFile string
+	// PeerTLS replaces these three files, and has more settings. PeerListeners must use it, too; see ListenTLS.
 	PeerTLS *httppeer.TLS
+	// PeerListeners accept the connections of peers; see Listen. The Member closes them, and adds the TLS of
+	// PeerCertFile. Default: Open listens at AdvertisePeerURLs if InitialCluster has several members, or if Join or
+	// PeerCertFile is set.
+	PeerListeners []net.Listener
 	// DialPeer opens connections to peers. Default: net.Dialer.
 	DialPeer func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	// AdvertisePeerURLs are the URLs at which peers reach this member. Default
-	// DefaultPeerURL.
+	// AdvertisePeerURLs are the URLs at which peers reach this member. Default: its URLs in
+	// InitialCluster, or else DefaultPeerURL.
 	AdvertisePeerURLs []string
 	// InitialCluster lists all members of a new cluster, including this one with its
 	// AdvertisePeerURLs; see ParseCluster. Default: this member only.
@@ -54,9 +58,11 @@ type Config struct {
 	// InitialClusterToken distinguishes clusters that have the same members. Default
 	// "etcd-cluster". A member with data ignores it.
 	InitialClusterToken string
-	// Existing makes a member without data join an existing cluster. Member.AddMember
-	// must have added it under its AdvertisePeerURLs, and InitialCluster must list all
-	// members of that cluster, including this one. A member with data ignores it.
+	// Join has the peer URLs of some members of a running cluster, which a member without data joins.
+	// Member.AddMember must have added it under its AdvertisePeerURLs.
+	Join []string
+	// Existing is etcd's way to join, in place of Join: InitialCluster must list all members of the running cluster,
+	// including this one. A member with data ignores it.
 	Existing bool
 	// ForceNewCluster makes the member in DataDir the only member of a new cluster. The
 	// member keeps its data and gets the AdvertisePeerURLs. Use it when a majority is
@@ -139,8 +145,14 @@ func (c *Config) fill() error {
 	c.LogRetainBytes = cmp.Or(c.LogRetainBytes, defaultLogRetain)
 	c.LogCapBytes = max(cmp.Or(c.LogCapBytes, defaultLogCap), c.LogRetainBytes)
 	c.Version = cmp.Or(c.Version, defaultVersion)
+	if len(c.Join) > 0 && (c.Existing || len(c.InitialCluster) > 0) {
+		return errors.New("Config.Join replaces InitialCluster and Existing: set only Join")
+	}
 	if len(c.AdvertisePeerURLs) == 0 {
 		c.AdvertisePeerURLs = []string{DefaultPeerURL}
+		if i := slices.IndexFunc(c.InitialCluster, func(m raftstore.InitialMember) bool { return m.Name == c.Name }); i >= 0 {
+			c.AdvertisePeerURLs = c.InitialCluster[i].URLs
+		}
 	}
 	if len(c.InitialCluster) == 0 {
 		c.InitialCluster = []raftstore.InitialMember{{Name: c.Name, URLs: c.AdvertisePeerURLs}}
@@ -161,8 +173,8 @@ func (c *Config) fill() error {
 	case el > maxElection:
 		return fmt.Errorf("--election-timeout[%dms] is too long, and should be set less than %dms",
 			el.Milliseconds(), maxElection.Milliseconds())
-	case len(c.PeerListeners) == 0 && len(c.InitialCluster) > 1:
-		return errors.New("a member of a larger cluster needs listeners for its peers")
+	case c.PeerTLS != nil && c.hasPeerFiles():
+		return errors.New("Config.PeerTLS replaces PeerCertFile, PeerKeyFile and PeerCAFile: set only one kind")
 	}
 	return nil
 }

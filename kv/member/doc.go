@@ -2,32 +2,30 @@
 // process, inside a Go program. It combines raft (package raftstore) with the key
 // spaces of etcd.
 //
-//	m, err := member.Open(ctx, member.Config{Name: "one", DataDir: dir})
+//	cluster, err := member.ParseCluster("a=https://10.0.0.1:2380,b=https://10.0.0.2:2380,c=https://10.0.0.3:2380")
+//	m, err := member.Open(ctx, member.Config{
+//		Name: "a", DataDir: dir, InitialCluster: cluster,
+//		PeerCertFile: "a.pem", PeerKeyFile: "a.key", PeerCAFile: "ca.pem",
+//	})
 //	if err != nil {
 //		log.Fatal(err)
 //	}
 //	defer m.Close(ctx)
+//	err = m.WaitReady(ctx) // for a majority
 //	_, err = m.Set(ctx, "/greeting", "hello", kv.SetOptions{})
 //
+// A cluster of one member needs only a DataDir. examples/store is a whole program.
+//
 // A [Member] is a kv.Store. Every member accepts every operation. Reads return the
-// state of this member unless they ask for a quorum. [Member.V3] is a second key space, for the
-// etcd v3 API.
+// state of this member unless they ask for a quorum. [Member.V3] is a second key space, with transactions.
 //
-// The caller provides:
-//
-//   - a data directory that no other member uses;
-//   - in a cluster of several, listeners from [Listen] that the other members reach
-//     at Config.AdvertisePeerURLs;
-//   - for a new cluster, the same InitialCluster and InitialClusterToken for all
-//     members. A member that has data ignores both.
-//
-// The package serves the other members only. To serve etcd clients, call httpapi.Serve of
-// package kv/httpapi.
+// Give each member a directory of its own, and all founders the same InitialCluster and InitialClusterToken. A member
+// that has data ignores both. The package serves only the other members: for etcd's clients, use kv/httpapi and kv/rpc.
 //
 // # Changing the cluster
 //
 //   - To add a member, call [Member.AddMember] on any member, then open the new one
-//     with Config.Existing.
+//     with Config.Join.
 //   - To replace a member that lost its disk, remove it with [Member.RemoveMember] and
 //     add it again.
 //   - To move a member to other URLs, call [Member.UpdateMember].

@@ -17,8 +17,7 @@ import (
 	"github.com/strakeproject/strake/raftstore/httppeer"
 )
 
-// A cluster with one member. For several members, set PeerListeners with member.Listen
-// and give all of them the same InitialCluster.
+// A cluster with one member. For several members, give all of them the same InitialCluster.
 func Example() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "member")

@@ -90,6 +90,9 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	if err := m.cfg.fill(); err != nil {
 		return nil, errors.Join(err, closeAll(cfg.PeerListeners))
 	}
+	if err := m.cfg.listen(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("open member %s: %w", m.cfg.Name, err), closeAll(m.cfg.PeerListeners))
+	}
 	m.transport = m.cfg.newTransport()
 	// Serve peers before the node is open. Members that start together query each other, and
 	// should get an immediate error instead of waiting for a timeout.
@@ -171,7 +174,7 @@ func (c *Config) openLog(ctx context.Context) (raftstore.LogStore, error) {
 }
 
 func (c *Config) newTransport() *httppeer.Transport {
-	var seeds []string
+	seeds := slices.Clone(c.Join)
 	for _, p := range c.peers() {
 		seeds = append(seeds, p.URLs...)
 	}
@@ -181,16 +184,19 @@ func (c *Config) newTransport() *httppeer.Transport {
 // prepareFirstStart checks the configuration of a member without data. If the member
 // joins an existing cluster, it sets cfg.Join and cfg.URLs.
 func (m *Member) prepareFirstStart(ctx context.Context, cfg *raftstore.Config) error {
+	discover := m.cfg.discoverCluster
 	old, err := raftstore.HasMember(cfg.Dir)
 	switch {
 	case err != nil || old:
 		return err
 	case m.cfg.ForceNewCluster && hasFiles(cfg.Dir):
 		return nil // a restored backup
+	case len(m.cfg.Join) > 0:
+		discover = m.cfg.askCluster
 	case !m.cfg.Existing:
 		return m.cfg.checkBootstrap(ctx)
 	}
-	p, err := m.cfg.discoverCluster(ctx)
+	p, err := discover(ctx)
 	if err != nil {
 		return err
 	}
@@ -368,7 +374,7 @@ func (m *Member) Members() []kv.Member {
 }
 
 // AddMember adds a member to the cluster. Afterwards open the new member with
-// Config.Existing and these peer URLs. It first receives the data as a learner, and
+// Config.Join and these peer URLs. It first receives the data as a learner, and
 // becomes a voter when it has caught up. Until then it does not count for the quorum,
 // so a member that never starts does no harm.
 //

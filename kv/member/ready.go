@@ -1,9 +1,12 @@
 package member
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/raftstore"
 )
@@ -11,6 +14,24 @@ import (
 // Ready returns a channel that is closed when the cluster has stored this member's name and client URLs,
 // which takes a quorum. A new cluster has its level by then.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
+
+// WaitReady waits for [Member.Ready], and until this member has its vote. If ctx ends first, the error has the reason, such
+// as a certificate that a peer refuses. If the member ends, WaitReady returns [Member.Err].
+func (m *Member) WaitReady(ctx context.Context) error {
+	var err error
+	select {
+	case <-m.ready:
+		err = removedError(friend.Of(m.node).WaitVoter(ctx))
+	case <-m.done:
+		err = cmp.Or(m.Err(), raftstore.ErrStopped)
+	case <-ctx.Done():
+		err = friend.Of(m.node).Explain(ctx.Err())
+	}
+	if err != nil {
+		return fmt.Errorf("member %s is not ready: %w", m.cfg.Name, err)
+	}
+	return nil
+}
 
 // CaughtUp returns a channel that is closed when this member has once had all writes of its cluster. A restarted
 // member has it closed from the start. Until then reads and watches wait, because the member would answer from
@@ -39,7 +60,7 @@ func (m *Member) awaitCaughtUp(ctx context.Context) error {
 	case <-m.node.Done():
 		return storeError(raftstore.ErrStopped)
 	case <-ctx.Done():
-		return storeError(ctx.Err())
+		return storeError(friend.Of(m.node).Explain(ctx.Err()))
 	}
 }
 

@@ -31,7 +31,7 @@ func (m *Member) V3() *mvcc.Store { return m.v3 }
 func (m *Member) WaitLevel(ctx context.Context, level int) error {
 	for m.Level() < level {
 		if err := wait.Sleep(ctx, 10*time.Millisecond); err != nil {
-			return fmt.Errorf("wait for cluster level %d: %w", level, err)
+			return fmt.Errorf("wait for cluster level %d: %w", level, friend.Of(m.node).Explain(err))
 		}
 	}
 	return nil
