@@ -6,13 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/renewal"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // ErrLockLost: the lock expired or was removed while it was held. Another process may
 // hold it now.
-var ErrLockLost = errors.New("lock lost")
+var ErrLockLost = renewal.ErrLost
 
 // LockOptions are the options of Lock and Lead.
 type LockOptions struct {
@@ -25,9 +27,6 @@ type LockOptions struct {
 	// Logger receives the store errors after which Lock retries. Default: no logging.
 	Logger *slog.Logger
 }
-
-// renewalsPerTTL is how often the holder renews the lock within one TTL.
-const renewalsPerTTL = 5
 
 // Lock waits until it holds the lock, runs the callback, releases the lock and returns the
 // callback's error. Only one process at a time holds the lock of a key.
@@ -47,21 +46,17 @@ const renewalsPerTTL = 5
 // write, and let the other system refuse a write whose index is lower than one it has already seen.
 // The index is the store index at which the lock was taken, so it is higher for each new holder.
 func Lock(ctx context.Context, store Store, key string, opts LockOptions, run func(ctx context.Context, index uint64) error) error {
-	opts.TTL = cmp.Or(opts.TTL, 10*time.Second)
+	opts.TTL = cmp.Or(opts.TTL, renewal.DefaultTTL)
 	opts.Logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	l := &lock{LockOptions: opts, store: store, key: Clean(key)}
+	l.kept = renewal.Lock{TTL: opts.TTL, Renew: l.renew, Logger: opts.Logger.With("key", l.key)}
 	if err := l.acquire(ctx); err != nil {
 		return fmt.Errorf("lock %s: %w", l.key, err)
 	}
 	defer l.release(ctx)
-	held, end := context.WithCancelCause(ctx)
-	var renewal sync.WaitGroup
-	defer renewal.Wait()
-	defer end(nil)
-	renewal.Go(func() { end(l.keep(held)) })
-	err := run(held, l.index)
-	if cause := context.Cause(held); errors.Is(cause, ErrLockLost) {
-		return errors.Join(fmt.Errorf("lock %s: %w", l.key, cause), err)
+	err, lost := l.kept.Hold(ctx, func(ctx context.Context) error { return run(ctx, l.index) })
+	if lost != nil {
+		return errors.Join(fmt.Errorf("lock %s: %w", l.key, lost), err)
 	}
 	return err
 }
@@ -96,14 +91,15 @@ type lock struct {
 	store Store
 	key   string
 
-	index   uint64    // CreatedIndex of the key, which identifies the holder
-	renewed time.Time // when the latest successful renewal was sent
+	index uint64 // CreatedIndex of the key, which identifies the holder
+	kept  renewal.Lock
 }
 
 // acquire waits until the key does not exist, and creates it.
 func (l *lock) acquire(ctx context.Context) error {
+	var reason error // why the lock is not held yet
 	for {
-		l.renewed = time.Now()
+		l.kept.Renewed = time.Now()
 		ev, err := l.store.Create(ctx, l.key, l.Owner, CreateOptions{TTL: l.TTL})
 		if err == nil {
 			l.index = ev.Node.CreatedIndex
@@ -111,11 +107,12 @@ func (l *lock) acquire(ctx context.Context) error {
 		}
 		e, ok := errors.AsType[*Error](err)
 		if ok && e.Code == CodeKeyExists {
+			reason = renewal.ErrHeld
 			_, err = waitForChange(ctx, l.store, l.key, e.Index)
 		}
 		switch e, ok = errors.AsType[*Error](err); {
 		case ctx.Err() != nil:
-			return ctx.Err()
+			return wait.GiveUp(ctx, cmp.Or(reason, err))
 		case err == nil, errors.Is(err, ErrHistoryCleared):
 			continue
 		case ok && e.Code < CodeRaftInternal:
@@ -124,41 +121,9 @@ func (l *lock) acquire(ctx context.Context) error {
 		// A failed Create may still have created the key. No cleanup is needed: the key is
 		// never renewed and expires.
 		l.Logger.Warn("cannot take the lock, retrying", "key", l.key, "err", err)
-		if err := sleep(ctx, retryInterval); err != nil {
-			return err
-		}
-	}
-}
-
-// keep renews the lock until ctx ends or the lock is lost. If the store stays unreachable, the
-// lock counts as lost one renewal interval before the key expires. This leaves time for the
-// holder to stop, and allows for a store whose clock runs faster than the local one.
-func (l *lock) keep(ctx context.Context) error {
-	interval := l.TTL / renewalsPerTTL
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
-		sent, end := time.Now(), l.renewed.Add(l.TTL-interval)
-		// After a timeout, kv/client sends the next attempt to another endpoint.
-		attempt, cancel := context.WithTimeout(ctx, min(interval, time.Until(end)))
-		err := l.renew(attempt)
-		cancel()
-		switch {
-		case err == nil:
-			l.renewed = sent
-		case ctx.Err() != nil:
-			return nil
-		case errors.Is(err, ErrLockLost):
-			return err
-		case !time.Now().Before(end):
-			return fmt.Errorf("%w: not renewed in time: %w", ErrLockLost, err)
-		default:
-			l.Logger.Warn("cannot renew the lock, retrying", "key", l.key, "err", err)
+		reason = err
+		if sleep(ctx, retryInterval) != nil {
+			return wait.GiveUp(ctx, reason)
 		}
 	}
 }
@@ -173,7 +138,7 @@ func (l *lock) renew(ctx context.Context) error {
 
 // release removes the key if it is still the one that this process created.
 func (l *lock) release(ctx context.Context) {
-	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), l.renewed.Add(l.TTL))
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), l.kept.Renewed.Add(l.TTL))
 	defer cancel()
 	cond, err := l.condition(ctx)
 	if err == nil {

@@ -2,13 +2,18 @@
 // watches. It shares no data with the v2 key space, and imports no gRPC. Package kv/rpc serves
 // it to the clients of etcd.
 //
-// Get a [Store] from Member.V3 of package kv/member, or from [OpenLocal] for one process:
-//
-//	store, err := mvcc.OpenLocal(ctx, dir, mvcc.Config{})
+//	store, err := mvcc.OpenLocal(ctx, dir, mvcc.Config{}) // or V3 of a member.Member or a node.Node
 //	if err != nil {
 //		log.Fatal(err)
 //	}
 //	defer store.Close()
+//	result, err := store.Txn(ctx, mvcc.Txn{
+//		If:   []mvcc.Compare{{Span: mvcc.Key("jobs/backup"), Field: mvcc.FieldVersion, Is: mvcc.Equal, Number: 0}},
+//		Then: []mvcc.Op{{Put: &mvcc.Put{Key: []byte("jobs/backup"), Value: []byte("m1")}}},
+//	})
+//
+// [OpenLocal] is for one process, and the method V3 gives the replicated [Store]. [Store.Lock] guards a
+// transaction with a lock.
 //
 // # Revisions
 //

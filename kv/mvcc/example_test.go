@@ -7,6 +7,7 @@ import (
 	"log"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
 
@@ -37,6 +38,29 @@ func Example() {
 	// m1 true <nil>
 	// m2 false <nil>
 	// jobs/backup=m1 at revision 2
+}
+
+// A transaction takes effect only while its process holds the lock.
+func ExampleStore_Lock() {
+	ctx := context.Background()
+	store := must(mvcc.OpenLocal(ctx, "", mvcc.Config{}))
+	defer store.Close()
+
+	err := store.Lock(ctx, "locks/bank", kv.LockOptions{}, func(ctx context.Context, held mvcc.Compare) error {
+		result, err := store.Txn(ctx, mvcc.Txn{
+			If: []mvcc.Compare{held},
+			Then: []mvcc.Op{
+				{Put: &mvcc.Put{Key: []byte("bank/a"), Value: []byte("60")}},
+				{Put: &mvcc.Put{Key: []byte("bank/b"), Value: []byte("40")}},
+			},
+		})
+		if err == nil && !result.Succeeded {
+			return kv.ErrLockLost
+		}
+		return err
+	})
+	fmt.Println(must(store.Range(ctx, mvcc.Range{Span: mvcc.Prefix("bank/")})).Count, "accounts, error:", err)
+	// Output: 2 accounts, error: <nil>
 }
 
 // A lease ends all its keys at once. A compaction ends their history.

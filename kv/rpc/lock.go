@@ -5,12 +5,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/mvcc"
 )
@@ -59,51 +59,15 @@ func (s *Server) campaign(ctx context.Context, name, value []byte, lease kv.Leas
 			return c, err
 		}
 	}
-	c = candidate{key: fmt.Appendf(nil, "%s/%x", name, int64(lease)), lease: lease}
-	own := mvcc.Op{Range: &mvcc.Range{Span: mvcc.Span{Key: c.key}}}
-	res, err := storeOf(ctx).Txn(ctx, mvcc.Txn{
-		If:   []mvcc.Compare{{Span: own.Range.Span, Field: mvcc.FieldCreateRevision}},
-		Then: []mvcc.Op{c.put(value)}, Else: []mvcc.Op{own},
+	c.lease = lease
+	err = s.untilStopped(ctx, func(ctx context.Context) (err error) {
+		c.key, c.created, err = friend.Of(storeOf(ctx)).Campaign(ctx, name, value, lease)
+		return err
 	})
-	if err != nil {
-		return c, err
-	}
-	c.created = res.Revision
-	for _, old := range res.Results[0].KeyValues {
-		if c.created = old.CreateRevision; !bytes.Equal(old.Value, value) {
-			_, err = c.ifPresent(ctx, c.put(value))
-		}
-	}
-	if err == nil {
-		err = s.untilStopped(ctx, func(ctx context.Context) error { return c.await(ctx, name) })
-	}
-	if err != nil && res.Succeeded { // an older key may belong to a call that has won
-		leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
-		defer cancel()
-		_, _ = c.resign(leaving) // or the key ends with its lease
+	if errors.Is(err, kv.ErrLockLost) {
+		return c, errExpired
 	}
 	return c, err
-}
-
-// await waits until all older candidates are gone. It watches only the one just before it.
-func (c candidate) await(ctx context.Context, name []byte) error {
-	older := &mvcc.Range{Span: candidates(name), MaxCreateRevision: c.created - 1, SortBy: mvcc.FieldCreateRevision, Descending: true, Limit: 1}
-	for {
-		res, err := c.ifPresent(ctx, mvcc.Op{Range: older})
-		if err != nil || !res.Succeeded {
-			return cmp.Or(err, errExpired)
-		}
-		if len(res.Results[0].KeyValues) == 0 {
-			return nil
-		}
-		deletion := mvcc.Watch{Span: mvcc.Span{Key: res.Results[0].KeyValues[0].Key}, From: res.Revision + 1, NoPuts: true}
-		for _, err := range storeOf(ctx).Watch(ctx, deletion) {
-			if err != nil && !errors.Is(err, mvcc.ErrCompacted) {
-				return err
-			}
-			break
-		}
-	}
 }
 
 // leaderAt returns the winner at a revision that this member has applied, or with 0 the latest one.
