@@ -1,15 +1,19 @@
-// Package overlay gives each host of a cluster its own subnet of one network, and tells
-// each host the subnets of the others.
+// Package overlay gives each host its own subnet of one network, and carries packets between the subnets, as flannel does.
+//
+//	const config = `{"Network": "10.1.0.0/16", "Backend": {"Type": "vxlan"}}`
+//	_, err := store.Set(ctx, overlay.DefaultPrefix+"/config", config, kv.SetOptions{}) // once, for all hosts
 //
 //	network, err := overlay.New(overlay.Config{
-//		Store:    store,
-//		Backend:  func(overlay.NetworkConfig) (overlay.Backend, error) { return overlay.Alloc{MTU: 1500}, nil },
-//		PublicIP: netip.MustParseAddr("192.0.2.1"),
+//		Store:   store, // any kv.Store that all hosts share
+//		Backend: dataplane.Config{}.Backend,
+//		Notify:  func(s overlay.Status) { log.Println(s.Phase, s.Lease.Subnet) },
 //	})
 //	if err != nil {
 //		log.Fatal(err)
 //	}
-//	go func() { ended <- network.Run(ctx) }()
+//	err = network.Run(ctx)
+//
+// Run this on each host, with the capability CAP_NET_ADMIN. examples/overlay is a whole program.
 //
 // [Network.Run] waits for the network config, leases a subnet, configures the [Backend],
 // and writes the file that tells the container runtime its subnet. Then it renews the

@@ -35,7 +35,7 @@ type Config struct {
 	// calls it when the config changes.
 	Backend func(NetworkConfig) (Backend, error)
 	// PublicIP is the IPv4 address at which other hosts reach this host. Required, unless the
-	// backend finds it out.
+	// backend finds it out. With package dataplane or vxlan, it also selects the interface that has this address.
 	PublicIP netip.Addr
 	// MachineID distinguishes this host from another one with the same public IP.
 	// Default: none, as in flanneld.
@@ -213,7 +213,7 @@ func (n *Network) Run(ctx context.Context) error {
 		return err
 	}
 	n.warnAbout(cfg)
-	backend, err := n.cfg.Backend(cfg)
+	backend, err := n.newBackend(cfg)
 	if err != nil {
 		return fmt.Errorf("backend %q: %w", cfg.BackendType, err)
 	}
@@ -223,7 +223,7 @@ func (n *Network) Run(ctx context.Context) error {
 		if errors.Is(err, errPrepare) && !cfg.equal(working) {
 			n.log.Error("returning to the previous network config", "err", err)
 			n.rejected, cfg = cfg, working
-			if backend, err = n.cfg.Backend(cfg); err == nil {
+			if backend, err = n.newBackend(cfg); err == nil {
 				continue
 			}
 		}
@@ -234,6 +234,11 @@ func (n *Network) Run(ctx context.Context) error {
 		n.log.Warn("network config has changed", "network", changed.config.Network, "backend", changed.config.BackendType)
 		working, cfg, backend = cfg, changed.config, changed.backend
 	}
+}
+
+func (n *Network) newBackend(network NetworkConfig) (Backend, error) {
+	network.PublicIP = n.cfg.PublicIP
+	return n.cfg.Backend(network)
 }
 
 var errPrepare = errors.New("failed to start")
@@ -476,7 +481,7 @@ func (s *session) changeConfig(c NetworkConfig) error {
 	if s.rejected = (NetworkConfig{}); c.equal(s.network) {
 		return nil
 	}
-	backend, err := s.cfg.Backend(c)
+	backend, err := s.newBackend(c)
 	if err != nil {
 		s.log.Error("ignoring the new network config", "backend", c.BackendType, "err", err)
 		return nil

@@ -41,6 +41,8 @@ type NetworkConfig struct {
 	BackendType string
 	// BackendOptions is the Backend object of the JSON, or nil.
 	BackendOptions json.RawMessage
+	// PublicIP is not in the JSON. A Network sets it to Config.PublicIP, for its backend.
+	PublicIP netip.Addr
 
 	warning string // see Status.ConfigWarning
 }

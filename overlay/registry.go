@@ -78,24 +78,24 @@ func (e *configError) Unwrap() error { return e.err }
 // waitConfig waits until the store has a valid config. It fails only if ctx ends.
 func (r *registry) waitConfig(ctx context.Context) (NetworkConfig, error) {
 	var failure lastError
+	var reason error
 	for {
 		c, index, err := r.Config(ctx)
 		if err == nil {
 			return c, nil
 		}
 		if ctx.Err() != nil {
-			return NetworkConfig{}, ctx.Err()
+			return NetworkConfig{}, wait.GiveUp(ctx, reason)
 		}
+		reason = fmt.Errorf("no network config at %s: %w", r.configKey(), err)
 		if failure.isNew(err) {
 			r.log.Warn("couldn't fetch network config", "err", err)
 		}
 		if _, invalid := errors.AsType[*configError](err); invalid || errors.Is(err, kv.ErrKeyNotFound) {
 			err = r.waitConfigChange(ctx, index)
 		}
-		if err != nil {
-			if err := wait.Sleep(ctx, r.retryPause()); err != nil {
-				return NetworkConfig{}, err
-			}
+		if err != nil && wait.Sleep(ctx, r.retryPause()) != nil {
+			return NetworkConfig{}, wait.GiveUp(ctx, reason)
 		}
 	}
 }

@@ -1,9 +1,8 @@
 //go:build linux
 
-// Command overlay joins an overlay network from a program of your own, beside hosts that run flanneld.
+// Command overlay connects hosts with VXLAN, also hosts that run flanneld. Run it on each host, with the URL of one store.
 // It needs root, and changes the devices, routes and firewall rules of its network namespace.
 //
-//	etcdctl set /coreos.com/network/config '{"Network": "10.1.0.0/16", "Backend": {"Type": "vxlan"}}'
 //	overlay http://10.0.0.1:2379
 //
 // After Ctrl-C it leaves the network and removes its changes.
@@ -11,12 +10,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"log/slog"
 	"os"
 	"os/signal"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/dataplane"
@@ -35,6 +36,11 @@ func run(endpoints []string) error {
 		return err
 	}
 	defer store.Close()
+	const config = `{"Network": "10.1.0.0/16", "Backend": {"Type": "vxlan"}}`
+	_, err = store.Create(context.Background(), overlay.DefaultPrefix+"/config", config, kv.CreateOptions{})
+	if err != nil && !errors.Is(err, kv.ErrKeyExists) { // the first host decides
+		return err
+	}
 	host := dataplane.Config{Firewall: nat.Config{Masquerade: true, Forward: true}}
 	network, err := overlay.New(overlay.Config{
 		Store: store, Backend: host.Backend, IPMasq: true, Logger: slog.Default(),

@@ -11,6 +11,7 @@
 package dataplane
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,6 +50,10 @@ type Config struct {
 
 // Backend is a function for overlay.Config.Backend.
 func (c Config) Backend(network overlay.NetworkConfig) (overlay.Backend, error) {
+	c.Underlay.PublicIP = cmp.Or(c.Underlay.PublicIP, network.PublicIP)
+	if network.PublicIP.IsValid() && network.PublicIP != c.Underlay.PublicIP {
+		return nil, fmt.Errorf("overlay.Config.PublicIP is %s, and Underlay.PublicIP is %s: set only one", network.PublicIP, c.Underlay.PublicIP)
+	}
 	find := underlay.Follow(c.Underlay)
 	var backend overlay.Backend
 	var err error

@@ -2,6 +2,21 @@
 
 // Package vxlan implements the backend "vxlan": the kernel sends packets to other hosts in UDP. It
 // works across routers and is nearly as fast as the network below it.
+//
+//	network, err := overlay.New(overlay.Config{
+//		Store:    store,
+//		PublicIP: netip.MustParseAddr("192.0.2.1"),
+//		Backend: func(network overlay.NetworkConfig) (overlay.Backend, error) {
+//			return vxlan.New(vxlan.Config{Network: network})
+//		},
+//	})
+//	if err != nil {
+//		log.Fatal(err)
+//	}
+//	err = network.Run(ctx)
+//
+// This needs the capability CAP_NET_ADMIN, and UDP port 8472 between the hosts. It writes no firewall rule. For
+// containers that reach the Internet, use package dataplane, which adds these rules.
 package vxlan
 
 import (
@@ -33,7 +48,7 @@ type Config struct {
 	//	MTU            MTU of the underlay in bytes. Default: the MTU of the interface.
 	Network overlay.NetworkConfig
 	// Interface returns the interface to the other hosts. Default:
-	// underlay.Follow with zero Options.
+	// the one with overlay.Config.PublicIP, or else that of the default route.
 	Interface func() (underlay.Interface, error)
 }
 
@@ -85,7 +100,7 @@ func New(cfg Config) (*Backend, error) {
 	}
 	o.Port = cmp.Or(o.Port, defaultPort)
 	if cfg.Interface == nil {
-		cfg.Interface = underlay.Follow(underlay.Options{})
+		cfg.Interface = underlay.Follow(underlay.Options{PublicIP: cfg.Network.PublicIP})
 	}
 	return &Backend{cfg: cfg, options: o, want: kernel.NewEntries(), table: kernel.NewTable(cfg.Network.Networks(), fmt.Sprint("flannel.", o.VNI))}, nil
 }
@@ -101,6 +116,7 @@ func (b *Backend) Prepare(context.Context) (overlay.Publication, error) {
 	if err != nil {
 		return overlay.Publication{}, err
 	}
+	link.PublicIP = cmp.Or(b.cfg.Network.PublicIP, link.PublicIP)
 	b.link, b.macs, b.direct = link, map[string]kernel.MAC{}, map[netip.Addr]bool{}
 	want := &netlink.Vxlan{
 		LinkAttrs: netlink.LinkAttrs{Name: b.table.Name, HardwareAddr: b.hardwareAddr(), TxQLen: -1},
