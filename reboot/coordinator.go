@@ -57,6 +57,9 @@ type CoordinatorConfig struct {
 	// is then cancelled. Default: never.
 	Withdrawn func(context.Context) bool
 
+	// Admit returns nil if the machine may go down now, for example because its peers answer. Run repeats it until it
+	// succeeds, and calls it once more when it has its slot, before the drain. Default: the machine may always go down.
+	Admit func(context.Context) error
 	// Announce tells the users of the machine about the reboot, and waits until they are ready. The
 	// machine has no slot yet, so other machines need not wait. Default: no announcement.
 	Announce func(context.Context) error
@@ -147,7 +150,7 @@ func NewCoordinator(cfg CoordinatorConfig) (*Coordinator, error) {
 	if err := checkHolder(cfg.Holder); err != nil {
 		return nil, fmt.Errorf("reboot coordinator: Holder: %w", err)
 	}
-	for _, hook := range []*func(context.Context) error{&cfg.Announce, &cfg.Drain, &cfg.Undrain, &cfg.Ready} {
+	for _, hook := range []*func(context.Context) error{&cfg.Admit, &cfg.Announce, &cfg.Drain, &cfg.Undrain, &cfg.Ready} {
 		if *hook == nil {
 			*hook = func(context.Context) error { return nil }
 		}
@@ -301,6 +304,9 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 	if c.checkNeed(ctx) != nil || c.needsSlot(ctx) && c.retry(window, "reboot is not admitted", c.admit) != nil {
 		return PhaseWindow, ctx.Err()
 	}
+	if c.retry(window, "reboot is not admitted", c.askOwner) != nil {
+		return PhaseWindow, ctx.Err()
+	}
 	if err := c.cfg.Announce(window); err != nil && window.Err() == nil {
 		return "", fmt.Errorf("announce the reboot: %w", err)
 	}
@@ -308,12 +314,20 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 		return PhaseWindow, ctx.Err()
 	}
 	if c.locking = c.needsSlot(ctx); !c.locking {
+		if err := c.askOwner(window); err != nil {
+			c.log.Warn("reboot postponed", "err", err)
+			return PhaseWindow, wait.Sleep(ctx, retryInterval)
+		}
 		return PhaseDraining, ctx.Err()
 	}
-	if err := c.cfg.Semaphore.LockWait(window, c.cfg.Holder); err != nil || c.windowClosed() {
+	if err := c.cfg.Semaphore.lockWait(window, c.cfg.Holder, friend.Of(c.cfg.Semaphore).Take); err != nil || c.windowClosed() {
 		return c.undo(ctx, c.release), ctx.Err() // also after an error: the last write may have succeeded
 	}
-	if err := c.admit(window); err != nil {
+	err := c.admit(window)
+	if err == nil {
+		err = c.askOwner(window)
+	}
+	if err != nil {
 		c.log.Warn("reboot postponed", "err", err)
 		// Two machines may have refused each other. The random pause lets one of them go first.
 		return c.undo(ctx, c.release), wait.Sleep(ctx, retryInterval+rand.N(3*retryInterval))
@@ -404,6 +418,14 @@ func (c *Coordinator) admit(ctx context.Context) error {
 		return err
 	}
 	return friend.Of(c.cfg.Semaphore).Admit(ctx, c.cfg.Holder)
+}
+
+// askOwner calls CoordinatorConfig.Admit. After a refusal it checks whether the machine still needs its reboot.
+func (c *Coordinator) askOwner(ctx context.Context) error {
+	if err := c.cfg.Admit(ctx); err != nil {
+		return cmp.Or(c.checkNeed(ctx), err)
+	}
+	return nil
 }
 
 func (c *Coordinator) renew(ctx context.Context) error {

@@ -14,10 +14,10 @@
 // before it reboots, and releases the slot when it is up again. With SemaphoreConfig.TTL,
 // the slot of a machine that never comes back expires.
 //
-// A [Coordinator] does all this for one machine. It waits until an [UpdateSource] reports
-// that the machine needs a reboot, and until a [Window] is open. Then it takes a slot, drains the
-// machine and calls a [Rebooter]. Start it at each boot: it releases the slot of the last reboot when
-// the machine is healthy.
+// A [Coordinator] does all this for one machine. It waits until an [UpdateSource] reports that the machine
+// needs a reboot, until a [Window] is open, and until your own check admits it. Then it takes a slot, drains the machine
+// and calls a [Rebooter]. Start it at each boot: it releases the slot of the last reboot when the machine is healthy.
+// examples/gate is a whole program.
 //
 // # Failed reboots
 //

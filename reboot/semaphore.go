@@ -31,7 +31,7 @@ type SemaphoreConfig struct {
 	// HaltOnFailure makes a failed reboot a [Halt]: a [Coordinator] finds its machine unhealthy, or a slot that this
 	// Semaphore has taken expires. Default: the next machine takes an expired slot.
 	HaltOnFailure bool
-	// Workload is what a [Coordinator] with this Semaphore protects. Default: none.
+	// Workload admits each slot. A [Coordinator] also verifies it after the reboot. Default: none.
 	Workload Workload
 	// Logger receives the reason why LockWait waits. Default: no logging.
 	Logger *slog.Logger
@@ -121,7 +121,33 @@ func (s *Semaphore) Status(ctx context.Context) (State, error) {
 // Lock takes a slot for holder, which must not be empty. It fails with [ErrHolderExists]
 // if holder has a slot, with a [*FullError] if no slot is free, and with [ErrHalted]. After any other
 // error holder may have a slot: call Lock again, and treat ErrHolderExists as success.
+//
+// With SemaphoreConfig.Workload, Lock also fails with the error of its Admit, and then leaves no new slot.
 func (s *Semaphore) Lock(ctx context.Context, holder string) error {
+	own := plumbing{s}
+	if s.workload == nil || checkHolder(holder) != nil {
+		return own.Take(ctx, holder)
+	}
+	held, err := s.holds(ctx, holder)
+	if err == nil && !held {
+		err = own.Admit(ctx, holder)
+	}
+	if err == nil {
+		err = own.Take(ctx, holder)
+	}
+	if err != nil {
+		return err
+	}
+	if err := own.Admit(ctx, holder); err != nil {
+		leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
+		return errors.Join(err, s.Unlock(leaving, holder))
+	}
+	return nil
+}
+
+// Take is Lock for a caller that calls Admit itself.
+func (s plumbing) Take(ctx context.Context, holder string) error {
 	if err := checkHolder(holder); err != nil {
 		return err
 	}
@@ -161,7 +187,7 @@ func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 		s.recordEviction(ctx, dead, "expired")
 	}
 	if slices.Contains(expired, holder) {
-		return s.Lock(ctx, holder)
+		return s.Take(ctx, holder)
 	}
 	return nil
 }
@@ -228,22 +254,28 @@ func (s *Semaphore) SetMax(ctx context.Context, slots int) (old int, err error) 
 // LockWait waits for a free slot and takes it for holder. It returns nil at once if holder
 // already has a slot, so two jobs with the same holder do not exclude each other.
 //
-// During a halt, or if the store fails, LockWait logs the error and retries. The time between retries grows
+// During a halt, if the Workload refuses, or if the store fails, LockWait logs the error and retries. The time between retries grows
 // from a second to a minute. It returns an error only if holder is empty or ctx ends.
 func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
+	return s.lockWait(ctx, holder, s.Lock)
+}
+
+func (s *Semaphore) lockWait(ctx context.Context, holder string, lock func(context.Context, string) error) error {
 	if err := checkHolder(holder); err != nil {
 		return err
 	}
 	retry := backoff{min: time.Second, max: time.Minute}
 	logged := ""
+	var reason error
 	for lost := 0; ; {
-		err := s.Lock(ctx, holder)
+		err := lock(ctx, holder)
 		if err == nil || errors.Is(err, ErrHolderExists) {
 			return nil
 		}
 		if ctx.Err() != nil {
-			return ctx.Err()
+			return wait.GiveUp(ctx, reason)
 		}
+		reason = err
 		if err.Error() != logged {
 			logged = err.Error()
 			s.log.Info("waiting for a slot of the reboot semaphore", "key", s.key, "err", err)
@@ -261,8 +293,8 @@ func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 				}
 			}
 		}
-		if err := retry.wait(ctx); err != nil {
-			return err
+		if retry.wait(ctx) != nil {
+			return wait.GiveUp(ctx, reason)
 		}
 	}
 }

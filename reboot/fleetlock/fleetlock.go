@@ -152,7 +152,7 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 		if f := c.admit(ctx); f != nil {
 			return f
 		}
-		err = c.semaphore.Lock(ctx, c.ID)
+		err = friend.Of(c.semaphore).Take(ctx, c.ID)
 	}
 	if _, full := errors.AsType[*reboot.FullError](err); full {
 		return &failure{http.StatusLocked, "failed_lock_semaphore_full", err.Error()}
