@@ -50,7 +50,7 @@ const importDeprecated = "trying to fetch from a remote endpoint introduces too 
 
 func configFields(c *Config) []field {
 	return []field{
-		{key: "hostname", to: text(&c.Hostname)},
+		{key: "hostname", to: text(&c.Hostname), doubt: doubtHostname},
 		{key: "fqdn", to: text(&c.FQDN), check: checkOneLine},
 		{key: "ssh_authorized_keys", to: sshKeys(&c.SSHAuthorizedKeys)},
 		{key: "users", to: structs(&c.Users, userFields, User{Name: defaultUser})},
@@ -461,6 +461,16 @@ func checkNumber(text string) error {
 
 // checkOneLine returns an error for a value with line breaks. Such a value could set other
 // variables in a file with one assignment per line.
+// hostnameLetters also has the signs of variables and placeholders, which are replaced later.
+var hostnameLetters = regexp.MustCompile(`^[\w.$<>-]+$`)
+
+func doubtHostname(text string) string {
+	if hostnameLetters.MatchString(text) {
+		return ""
+	}
+	return "the machine will get another name, because a host name has only letters, digits, dots and hyphens"
+}
+
 func checkOneLine(text string) error {
 	if strings.ContainsAny(text, "\r\n\x00") {
 		return errors.New("the value must be one line")
@@ -498,7 +508,7 @@ func fileTexts(files *[]File) target {
 	fields := []field{ // f is reused for each item
 		{key: "path", to: recordLocation(&f.pathAt, text(&f.path))},
 		{key: "owner", to: text(&f.owner), check: checkOwner},
-		{key: "permissions", to: text(&f.permissions), valid: validPermissions, check: checkPermissions},
+		{key: "permissions", to: text(&f.permissions), valid: validPermissions, check: checkPermissions, doubt: doubtPermissions},
 		{key: "append", to: flag(&f.append)},
 		{key: "defer", to: flag(&f.deferred)},
 		{key: "encoding", to: text(&f.encoding), valid: validEncoding},
@@ -619,6 +629,14 @@ func (d *decoder) decodeContent(content, encoding string) (string, error) {
 func checkPermissions(text string) error {
 	_, err := parsePermissions(text)
 	return err
+}
+
+func doubtPermissions(text string) string {
+	if len(strings.TrimLeft(text, "0o")) <= 3 {
+		return ""
+	}
+	mode, _ := parsePermissions(text) // the text matches validPermissions
+	return fmt.Sprintf("the file gets the mode %04o, without set-uid, set-gid and sticky bits: run chmod in a unit or in runcmd", mode)
 }
 
 // parsePermissions parses octal permission bits. Like coreos-cloudinit 1.x, it drops the

@@ -121,6 +121,8 @@ type field struct {
 	// check returns an error for a value that must be omitted. If it is nil, no value is
 	// omitted.
 	check func(text string) error
+	// doubt, if not nil, returns why a valid value will not have its effect, or "". That is a warning in the report.
+	doubt func(text string) string
 }
 
 // target reads and writes a variable of the Config.
@@ -261,7 +263,7 @@ func (d *decoder) field(f *field, at location) {
 // accepts validates a value and adds any error to the report. It returns false if the value must be
 // omitted from the Config.
 func (d *decoder) accepts(f *field, at location) bool {
-	if f.valid == nil && f.check == nil || at.value.Kind != yaml.ScalarNode {
+	if f.valid == nil && f.check == nil && f.doubt == nil || at.value.Kind != yaml.ScalarNode {
 		return true
 	}
 	s, err := readScalar(at.value)
@@ -271,6 +273,9 @@ func (d *decoder) accepts(f *field, at location) bool {
 	bad := f.valid != nil && !f.valid.MatchString(s.text)
 	if bad {
 		d.addEntry(ruleValues, SeverityError, at, "invalid value %s", s.text)
+	}
+	if f.doubt != nil && !bad && f.doubt(s.text) != "" {
+		d.addEntry(ruleValues, SeverityWarning, at, "%s: %s", at.path, f.doubt(s.text))
 	}
 	if f.check == nil {
 		return true
