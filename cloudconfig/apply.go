@@ -87,10 +87,14 @@ var errNoUnits = errors.New("no service manager")
 
 // Apply executes a plan. If a step fails, Apply continues with the next step. The returned
 // error joins a [*StepError] for each failed step. Apply stops early only if it cannot open the
-// root directory, or if ctx is done.
+// root directory, or if ctx is done. A step that starts a unit succeeds even if the unit then
+// fails: see Result.Detail.
 //
 // Each file is replaced atomically and synced to disk. Symbolic links cannot lead out of the
 // root directory. Do not run Apply twice at the same time for the same root.
+//
+// Apply can be killed at any time, for example by a power failure. The next run completes users
+// that an interrupted useradd created only in part. It also removes lock files and temporary files.
 func Apply(ctx context.Context, p *Plan, m Machine) error {
 	if m.Root == "" {
 		return ErrNoRoot

@@ -12,7 +12,25 @@ import (
 
 // Plan is the list of steps that [Apply] runs to bring a machine or an image into the state that
 // a Config describes. It contains only the differences. The plan for an up-to-date machine
-// contains only scripts, and commands that start or stop units.
+// contains only scripts, and commands that start or stop units. So a second run changes no files
+// and no users, but it can start a unit that has stopped.
+//
+//   - Files are compared by content, permissions and owner.
+//   - An active service is restarted if its unit file, drop-ins or options change.
+//   - Commands such as restart run once per boot, and again if the files of the unit change.
+//   - The new SSH keys of a user replace the keys in the old version of the configuration.
+//
+// The steps have this order:
+//
+//  1. host name
+//  2. users with groups and passwords, then their SSH keys
+//  3. with Options.Prune: stop and disable obsolete units
+//  4. write_files, /etc/oem-release, update.conf, /etc/hosts, /etc/environment
+//  5. unit files, drop-ins and masks
+//  6. removal of obsolete files
+//  7. enable units, reload systemd, restart systemd-networkd
+//  8. unit commands, in the order of the units
+//  9. scripts
 type Plan struct {
 	// Steps are in the order of execution.
 	Steps []Step
@@ -115,9 +133,13 @@ type Options struct {
 	// platform and one from the user. A configuration removes only files, units and users that it
 	// created itself. The default is "default".
 	Name string
-	// Prune removes files, links, enabled units and keys that an earlier version of the
-	// configuration created and the Config no longer contains. It disables such users instead of
-	// removing them. If the Config gives no user a key or a password, users and keys are kept.
+	// Prune removes unmodified files, links, masks, enabled units and keys that an earlier version
+	// of the configuration created and the Config no longer contains. It disables such users
+	// instead of removing them. To keep the machine reachable, it keeps all users and keys if the
+	// Config gives no user a key or a password, or if Apply fails to set one of them.
+	//
+	// Prune is off by default, as in coreos-cloudinit 1.x. Otherwise a shorter configuration could
+	// remove the network or the users of a machine.
 	Prune bool
 	// Keep must be true if the Config is incomplete, for example because the user-data could
 	// not be fetched. Then nothing is removed and no key is replaced. Keep overrides Prune.
