@@ -18,6 +18,26 @@ import (
 
 // ServeHTTP serves the requests of peers. The server must speak HTTP/1.1, because
 // streams hijack their connections.
+//
+// A member knows its peers by their id and the id of their disk. It refuses all other
+// senders:
+//
+//	status  sender
+//	403     is not a member
+//	403     has a certificate for another host
+//	409     has another disk than before; it then stops
+//	410     was removed from the cluster; it then stops
+//	412     is in another cluster, or expects another member at this address
+//
+// Requests that only read, such as [Discover], may come from a host that is not a
+// member yet. With TLS they need a certificate, too.
+//
+// The log of a member that lags may not contain the newest members yet. Before
+// the member refuses an unknown sender, it therefore asks the members it knows for
+// the current member list. This takes at most 3 s and happens at most once a
+// second. The member never asks a URL that the sender names. If all members it
+// knows were replaced while it was away, it needs the URL of a current member in
+// Config.Seeds.
 func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	served := t.whileRunning(func() {
 		if t.tls != nil {

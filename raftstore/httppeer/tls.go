@@ -74,6 +74,8 @@ type TLSConfig struct {
 // Each handshake checks whether the files have changed, and reads them again if so.
 // Open connections are not affected. If changed files cannot be used, for example
 // because a new certificate is there before its key, the previous ones stay in use.
+//
+// Peers use TLS 1.3. A changed revocation list, too, applies only to new connections.
 type TLS struct {
 	cfg    TLSConfig
 	log    *slog.Logger
