@@ -299,6 +299,9 @@ func (s *Store) State() (raftstore.LogState, error) {
 // Append writes a group as one record, with a single write and, if sync is set, a
 // single fdatasync. If the group is invalid, for example because it would leave a gap,
 // Append returns an error and changes nothing. Any other error is final.
+//
+// Append runs in the caller's goroutine. It allocates only the index of the entries in
+// memory, 12 bytes each.
 func (s *Store) Append(g raftstore.LogGroup, sync bool) error {
 	if s.failure != nil {
 		return s.failure
