@@ -235,6 +235,9 @@ func Serve(ctx context.Context, cfg Config, listeners ...net.Listener) error {
 // Serve serves l until ctx ends, and closes l. At shutdown, watches end immediately, and other
 // requests may continue for Config.Grace. It returns nil when ctx has ended, and otherwise the
 // error of the listener. Serve may run for several listeners at the same time.
+//
+// Serve answers plain requests for keys without net/http, see internal/fastpath. All other requests
+// go to net/http, for example those with TLS or credentials. The responses and the limits are the same.
 func (a *API) Serve(ctx context.Context, l net.Listener) error { return a.ServeBoth(ctx, l, nil) }
 
 // ServeBoth is like Serve, but clients may use HTTPS as well as HTTP on the same listener.
