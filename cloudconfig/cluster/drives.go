@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -22,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/configdrive"
 	"github.com/strakeproject/strake/cloudconfig/datasource"
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/plaintext"
 )
 
@@ -92,7 +92,7 @@ func writeConfig(path string, text []byte) error {
 // render returns the configs of all machines, created from the template.
 func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte, []Machine, error) {
 	if strings.ContainsAny(cfg.NamePrefix, `/\`) {
-		return nil, nil, errors.New("-name-prefix contains a slash")
+		return nil, nil, flagtext.Errorf("{NamePrefix|-name-prefix} contains a slash")
 	}
 	machines, err := Machines(cfg.NamePrefix, cfg.Size, cfg.AddressFirst)
 	if err == nil {
@@ -133,11 +133,11 @@ func checkAddresses(machines []Machine, template []byte) error {
 	}
 	for _, m := range machines {
 		if slices.Contains(strings.Fields(string(template)), "Gateway="+m.Address.String()) {
-			return fmt.Errorf("%s would get %s, the address of the gateway: choose another -address-first", m.Name, m.Address)
+			return flagtext.Errorf("%s would get %s, the address of the gateway: choose another {AddressFirst|-address-first}", m.Name, m.Address)
 		}
 		network := netip.PrefixFrom(m.Address, bits).Masked()
 		if m.Address.Is4() && bits < 31 && (m.Address == network.Addr() || !network.Contains(m.Address.Next())) {
-			return fmt.Errorf("%s would get %s, the broadcast or network address of %s: choose another -address-first%s", m.Name, m.Address, network, advice)
+			return flagtext.Errorf("%s would get %s, the broadcast or network address of %s: choose another {AddressFirst|-address-first}%s", m.Name, m.Address, network, advice)
 		}
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/raftstore"
@@ -98,13 +99,13 @@ func matchURLs(ctx context.Context, self raftstore.InitialMember, advertised []s
 	cluster := self.Name + "=" + strings.Join(self.URLs, ","+self.Name+"=")
 	for i, u := range listed {
 		if !slices.Contains(own, u) {
-			return fmt.Errorf("--initial-cluster has %s=%s but missing from --initial-advertise-peer-urls=%s",
+			return flagtext.Errorf("{InitialCluster|--initial-cluster} has %s=%s but missing from {AdvertisePeerURLs|--initial-advertise-peer-urls}=%s",
 				self.Name, self.URLs[i], strings.Join(advertised, ","))
 		}
 	}
 	for i, u := range own {
 		if !slices.Contains(listed, u) {
-			return fmt.Errorf("--initial-advertise-peer-urls has %s but missing from --initial-cluster=%s",
+			return flagtext.Errorf("{AdvertisePeerURLs|--initial-advertise-peer-urls} has %s but missing from {InitialCluster|--initial-cluster}=%s",
 				advertised[i], cluster)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -166,12 +167,12 @@ func (c *Config) fill() error {
 	hb, el := c.HeartbeatInterval, c.ElectionTimeout
 	switch {
 	case hb < time.Millisecond:
-		return fmt.Errorf("--heartbeat-interval must be >0 (set to %dms)", hb.Milliseconds())
+		return flagtext.Errorf("{HeartbeatInterval|--heartbeat-interval} must be >0 (set to %dms)", hb.Milliseconds())
 	case el < 5*hb:
-		return fmt.Errorf("--election-timeout[%dms] should be at least as 5 times as --heartbeat-interval[%dms]",
+		return flagtext.Errorf("{ElectionTimeout|--election-timeout}[%dms] should be at least as 5 times as {HeartbeatInterval|--heartbeat-interval}[%dms]",
 			el.Milliseconds(), hb.Milliseconds())
 	case el > maxElection:
-		return fmt.Errorf("--election-timeout[%dms] is too long, and should be set less than %dms",
+		return flagtext.Errorf("{ElectionTimeout|--election-timeout}[%dms] is too long, and should be set less than %dms",
 			el.Milliseconds(), maxElection.Milliseconds())
 	case c.PeerTLS != nil && c.hasPeerFiles():
 		return errors.New("Config.PeerTLS replaces PeerCertFile, PeerKeyFile and PeerCAFile: set only one kind")

@@ -276,22 +276,22 @@ func TestMistakesOfBootstrapAreNamed(t *testing.T) {
 		{
 			"other URL advertised",
 			member.Config{Name: "a", InitialCluster: parse("a=http://127.0.0.1:1"), AdvertisePeerURLs: []string{"http://127.0.0.1:2"}},
-			"--initial-cluster has a=http://127.0.0.1:1 but missing from --initial-advertise-peer-urls=http://127.0.0.1:2",
+			"InitialCluster has a=http://127.0.0.1:1 but missing from AdvertisePeerURLs=http://127.0.0.1:2",
 		},
 		{
 			"more URLs advertised",
 			member.Config{Name: "a", InitialCluster: parse("a=http://127.0.0.1:1"), AdvertisePeerURLs: []string{"http://127.0.0.1:1", "http://127.0.0.1:2"}},
-			"--initial-advertise-peer-urls has http://127.0.0.1:2 but missing from --initial-cluster=a=http://127.0.0.1:1",
+			"AdvertisePeerURLs has http://127.0.0.1:2 but missing from InitialCluster=a=http://127.0.0.1:1",
 		},
 		{
 			"election timeout too short",
 			member.Config{Name: "a", HeartbeatInterval: time.Second, ElectionTimeout: 2 * time.Second},
-			"--election-timeout[2000ms] should be at least as 5 times as --heartbeat-interval[1000ms]",
+			"ElectionTimeout[2000ms] should be at least as 5 times as HeartbeatInterval[1000ms]",
 		},
 		{
 			"election timeout too long",
 			member.Config{Name: "a", ElectionTimeout: time.Minute},
-			"--election-timeout[60000ms] is too long, and should be set less than 50000ms",
+			"ElectionTimeout[60000ms] is too long, and should be set less than 50000ms",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -276,7 +276,7 @@ func TestMistakesOfJoiningAreNamed(t *testing.T) {
 			mistake{"not listed", func(cfg *member.Config) { cfg.Name = "x" }, `couldn't find local name "x" in the initial cluster configuration`},
 			mistake{
 				"listed elsewhere", func(cfg *member.Config) { cfg.AdvertisePeerURLs = []string{"http://127.0.0.1:1"} },
-				"but missing from --initial-advertise-peer-urls=http://127.0.0.1:1",
+				"but missing from AdvertisePeerURLs=http://127.0.0.1:1",
 			},
 		)
 		added, err := c.members[0].AddMember(t.Context(), c.initial[1].URLs)

@@ -40,7 +40,7 @@ const (
 // run runs a member or a proxy until ctx ends.
 func (c *Config) run(ctx context.Context, log *slog.Logger, ready func(Info)) error {
 	isProxy, err := c.isProxy()
-	if err != nil {
+	if err = errors.Join(c.checkParts(), err); err != nil {
 		return err
 	}
 	if !isProxy {
@@ -54,6 +54,22 @@ func (c *Config) run(ctx context.Context, log *slog.Logger, ready func(Info)) er
 		log.Warn("the discovered cluster is full: running as a proxy", "discovery", c.Discovery.URL)
 	}
 	return c.runProxy(ctx, log, ready)
+}
+
+// checkParts refuses the settings of the parts that the server would overwrite.
+func (c *Config) checkParts() error {
+	m, v3, p := c.Member, c.V3, c.ProxyConfig
+	switch {
+	case m.PeerListeners != nil:
+		return errors.New("server: Member.PeerListeners has no effect: set ListenPeerURLs")
+	case m.PeerTLS != nil, cmp.Or(m.PeerCertFile, m.PeerKeyFile, m.PeerCAFile) != "":
+		return errors.New("server: the TLS of Member has no effect: set PeerTLS of the server")
+	case v3.Member != nil, v3.V2Auth != nil, v3.ClientCertAuth:
+		return errors.New("server: V3.Member, V2Auth and ClientCertAuth have no effect: the server sets them")
+	case p.File != "", p.TLS != nil, p.PeerTLS != nil, p.Observer != nil:
+		return errors.New("server: ProxyConfig.File, TLS, PeerTLS and Observer have no effect: the server sets them")
+	}
+	return nil
 }
 
 // withNextStep adds the remedy to the error of a member whose data is bad or gone.
@@ -86,7 +102,7 @@ func hasFiles(dir string) bool {
 
 // runMember runs the member and its client API until ctx ends or one of them fails.
 func (c *Config) runMember(ctx context.Context, log *slog.Logger, ready func(Info)) error {
-	c.Member.Logger = log
+	c.Member.Logger = cmp.Or(c.Member.Logger, log)
 	// Listen first, so that a wrong address is reported before the member registers with a
 	// discovery service.
 	ls, err := c.listen(ctx, log)
@@ -211,7 +227,10 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	defer authority.Close()
 	registry := memberRegistry(m)
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
-	c.V3.Member, c.V3.ElectionTimeout, c.V3.TempDir, c.V3.Logger = m, c.Member.ElectionTimeout, c.Member.DataDir, log
+	c.V3.Member = m
+	c.V3.ElectionTimeout = cmp.Or(c.V3.ElectionTimeout, c.Member.ElectionTimeout)
+	c.V3.TempDir = cmp.Or(c.V3.TempDir, c.Member.DataDir)
+	c.V3.Logger = cmp.Or(c.V3.Logger, log)
 	c.V3.V2Auth, c.V3.ClientCertAuth = authority, c.ClientTLS.ClientCertAuth
 	c.V3.MaxRequestBytes = cmp.Or(c.V3.MaxRequestBytes, int(min(c.MaxRequestBytes, 1<<30)))
 	v3 := rpc.New(c.V3)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -65,12 +66,12 @@ func (c *Config) runProxy(ctx context.Context, log *slog.Logger, ready func(Info
 
 func (c *Config) proxyConfig(ctx context.Context, log *slog.Logger) (cfg proxy.Config, err error) {
 	cfg = c.ProxyConfig
-	cfg.File, cfg.Logger = filepath.Join(c.proxyDir(), "cluster"), log
-	cfg.TLS, err = dialTLS(c.ClientTLS, "client-crl-file")
+	cfg.File, cfg.Logger = filepath.Join(c.proxyDir(), "cluster"), cmp.Or(cfg.Logger, log)
+	cfg.TLS, err = dialTLS(c.ClientTLS, clientCRLFile)
 	if err != nil {
 		return cfg, err
 	}
-	cfg.PeerTLS, err = dialTLS(c.PeerTLS, "peer-crl-file")
+	cfg.PeerTLS, err = dialTLS(c.PeerTLS, peerCRLFile)
 	if err != nil {
 		return cfg, err
 	}

@@ -2,7 +2,7 @@
 // the v2 and v3 APIs, discovery, access control, /metrics and /health.
 //
 // [New] takes one [Config]. [Server.Run] serves until its context ends, and [Server.Ready] waits until
-// clients can use the server and returns its addresses. Errors and warnings name a setting by its flag
+// clients can use the server and returns its addresses. Warnings in the log name a setting by its flag
 // of etcd, such as --peer-crl-file for PeerTLS.CRLFile.
 //
 // For a member without the HTTP API, see package member.
@@ -30,7 +30,7 @@ const version = "3.4.0"
 type Config struct {
 	// Member has the name, the data directory and the initial cluster, with the defaults of
 	// [member.Config]. The advertised URLs default to the listen URLs, so set them if the server listens
-	// on 0.0.0.0. The server overwrites PeerListeners, PeerTLS and Logger.
+	// on 0.0.0.0. Run refuses PeerListeners and the settings for TLS: use ListenPeerURLs and PeerTLS below.
 	Member member.Config
 	// Discovery finds the initial cluster. Default: Member.InitialCluster lists it.
 	Discovery Discovery
@@ -59,8 +59,8 @@ type Config struct {
 	MaxRequestBytes int64
 
 	// V3 has the settings of the v3 API, with the defaults of [rpc.Config]. Its MaxRequestBytes defaults to
-	// the one above, if that is set. The server overwrites Member, ElectionTimeout, V2Auth, ClientCertAuth,
-	// TempDir and Logger. Member.V3 has the settings of the key space.
+	// the one above, if that is set. Run refuses Member, V2Auth and ClientCertAuth, which it sets itself.
+	// Member.V3 has the settings of the key space.
 	V3 rpc.Config
 	// NoV2 turns the v2 API of a member off. Its keys stay in the store. A proxy only logs a warning.
 	// Default: both APIs are served.
@@ -73,15 +73,15 @@ type Config struct {
 	// keeps its role, regardless of this field. Default: the server is a member.
 	Proxy bool
 	// ProxyConfig has the settings of a proxy, with the defaults of [proxy.Config]. Its PeerURLs apply
-	// only without an initial cluster, and default to [member.DefaultPeerURL]. The server overwrites
-	// File, TLS, PeerTLS, Observer and Logger.
+	// only without an initial cluster, and default to [member.DefaultPeerURL]. Run refuses
+	// File, TLS, PeerTLS and Observer, which it sets itself.
 	ProxyConfig proxy.Config
 
 	// Profiler serves /debug/pprof/ on the client URLs. Default: status 404.
 	Profiler http.Handler
 	// LogLevel is the level that clients change with PUT /config/local/log. Default: status 404.
 	LogLevel *slog.LevelVar
-	// Logger receives the events that an operator should know about. Default: none.
+	// Logger receives the events that an operator should know about, unless a part above has its own. Default: none.
 	Logger *slog.Logger
 }
 

@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -11,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
@@ -22,7 +22,7 @@ import (
 // change.
 func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 	f := &c.ClientTLS
-	revoked, err := loadRevocations("client-crl-file", f.CRLFile)
+	revoked, err := loadRevocations(clientCRLFile, f.CRLFile)
 	if err != nil {
 		return nil, err
 	}
@@ -36,15 +36,15 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 	cert, key := f.CertFile, f.KeyFile
 	if f.Auto && cert == "" {
 		if cert, key, err = member.SelfSigned(filepath.Join(c.Member.DataDir, "fixtures", "client"), hosts(listen)...); err != nil {
-			return nil, fmt.Errorf("--auto-tls: %w", err)
+			return nil, flagtext.Errorf("{ClientTLS.Auto|--auto-tls}: %w", err)
 		}
 	}
 	isOpen := f.isOpen("", log)
 	if !isOpen && f.CAFile == "" {
-		return nil, errors.New("--client-cert-auth needs --trusted-ca-file")
+		return nil, flagtext.Errorf("{ClientTLS.ClientCertAuth|--client-cert-auth} needs {ClientTLS.CAFile|--trusted-ca-file}")
 	}
 	if len(f.names()) > 0 && isOpen {
-		return nil, errors.New("--client-cert-allowed-hostname needs --client-cert-auth")
+		return nil, flagtext.Errorf("{ClientTLS.AllowedHostnames|--client-cert-allowed-hostname} needs {ClientTLS.ClientCertAuth|--client-cert-auth}")
 	}
 	loaded, err := httppeer.LoadTLS(httppeer.TLSConfig{
 		CertFile: cert, KeyFile: key, CAFile: f.CAFile, AllowAnonymous: isOpen,
@@ -109,7 +109,7 @@ func cipherSuites(names []string) ([]uint16, error) {
 			return s.Name == name || strings.HasSuffix(name, "POLY1305") && s.Name == name+"_SHA256"
 		})
 		if i < 0 {
-			return nil, fmt.Errorf("--cipher-suites: unexpected TLS cipher suite %q", name)
+			return nil, flagtext.Errorf("{CipherSuites|--cipher-suites}: unexpected TLS cipher suite %q", name)
 		}
 		ids = append(ids, all[i].ID)
 	}
@@ -120,7 +120,7 @@ func cipherSuites(names []string) ([]uint16, error) {
 // use http.
 func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 	f := &c.PeerTLS
-	revoked, err := loadRevocations("peer-crl-file", f.CRLFile)
+	revoked, err := loadRevocations(peerCRLFile, f.CRLFile)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +131,7 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 		return nil, nil
 	}
 	if slices.ContainsFunc(c.ListenPeerURLs, func(u string) bool { return !isHTTPS(u) }) {
-		return nil, errors.New("--listen-peer-urls: use either http or https for all URLs")
+		return nil, flagtext.Errorf("{ListenPeerURLs|--listen-peer-urls}: use either http or https for all URLs")
 	}
 	cfg := httppeer.TLSConfig{
 		CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile, Revoked: revoked,
@@ -139,7 +139,7 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 		ClientCertFile: f.ClientCertFile, ClientKeyFile: f.ClientKeyFile, AnyHost: f.AnyHost,
 	}
 	if len(cfg.AllowedNames) > 0 && cfg.AllowAnonymous {
-		return nil, errors.New("--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-client-cert-auth")
+		return nil, flagtext.Errorf("{PeerTLS.AllowedCNs|--peer-cert-allowed-cn} and {PeerTLS.AllowedHostnames|--peer-cert-allowed-hostname} need {PeerTLS.ClientCertAuth|--peer-client-cert-auth}")
 	}
 	if f.Auto && cfg.CertFile == "" {
 		if !cfg.AllowAnonymous {
@@ -147,12 +147,12 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 		}
 		dir := filepath.Join(c.Member.DataDir, "fixtures", "peer")
 		if cfg.CertFile, cfg.KeyFile, err = member.SelfSigned(dir, hosts(c.ListenPeerURLs)...); err != nil {
-			return nil, fmt.Errorf("--peer-auto-tls: %w", err)
+			return nil, flagtext.Errorf("{PeerTLS.Auto|--peer-auto-tls}: %w", err)
 		}
 		cfg.CAFile, cfg.AllowAnonymous, cfg.Unverified = "", true, true
 	}
 	if !cfg.AllowAnonymous && cfg.CAFile == "" {
-		return nil, errors.New("--peer-client-cert-auth needs --peer-trusted-ca-file")
+		return nil, flagtext.Errorf("{PeerTLS.ClientCertAuth|--peer-client-cert-auth} needs {PeerTLS.CAFile|--peer-trusted-ca-file}")
 	}
 	loaded, err := httppeer.LoadTLS(cfg)
 	if err != nil {
@@ -177,13 +177,13 @@ func dialTLS(f TLS, crlFlag string) (*tls.Config, error) {
 
 // loadRevocations loads the revocation lists in the file at path, the value of the given flag. It
 // returns nil if path is empty.
-func loadRevocations(flag, path string) (*httppeer.Revocations, error) {
+func loadRevocations(setting, path string) (*httppeer.Revocations, error) {
 	if path == "" {
 		return nil, nil
 	}
 	r, err := httppeer.LoadRevocations(path)
 	if err != nil {
-		return nil, fmt.Errorf("--%s: %w", flag, err)
+		return nil, flagtext.Errorf(setting+": %w", err)
 	}
 	return r, nil
 }
@@ -203,3 +203,9 @@ func hosts(urls []string) []string {
 	}
 	return all
 }
+
+// The names of two settings, for flagtext.
+const (
+	clientCRLFile = "{ClientTLS.CRLFile|--client-crl-file}"
+	peerCRLFile   = "{PeerTLS.CRLFile|--peer-crl-file}"
+)

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/boot"
 	"github.com/strakeproject/strake/cloudconfig/cluster"
 	"github.com/strakeproject/strake/cloudconfig/network"
+	"github.com/strakeproject/strake/internal/flagtext"
 )
 
 // program is one run of coreos-cloudinit.
@@ -89,8 +90,8 @@ func (p *program) renderCluster(ctx context.Context) int {
 func (p *program) exit(err error) int {
 	ended := err != nil && !errors.Is(err, boot.ErrIncomplete)
 	if ended {
-		p.log.Error(err.Error())
-		p.outcome.Error = err.Error()
+		p.outcome.Error = flagtext.Of(err)
+		p.log.Error(p.outcome.Error)
 	}
 	if p.Report == "json" {
 		p.printOutcome()

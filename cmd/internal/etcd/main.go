@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/rpc"
 	"github.com/strakeproject/strake/kv/server"
@@ -40,7 +41,7 @@ func Main() {
 // run runs the program and returns its exit status.
 func run(args []string, stdout, stderr io.Writer) int {
 	fail := func(status int, err error) int {
-		fmt.Fprintf(stderr, "etcd: %v\n", err)
+		fmt.Fprintf(stderr, "etcd: %s\n", flagtext.Of(err))
 		return status
 	}
 	if slices.Equal(args, []string{"-v"}) { // together with other flags, -v means verbose logging, as in etcd 0.4
