@@ -1,11 +1,3 @@
-// Package server runs all that the program etcd runs: a member or a proxy, with its listeners, TLS,
-// the v2 and v3 APIs, discovery, access control, /metrics and /health.
-//
-// [New] takes one [Config]. [Server.Run] serves until its context ends, and [Server.Ready] waits until
-// clients can use the server and returns its addresses. Warnings in the log name a setting by its flag
-// of etcd, such as --peer-crl-file for PeerTLS.CRLFile.
-//
-// For a member without the HTTP API, see package member.
 package server
 
 import (
