@@ -79,6 +79,22 @@ func (o Options) validate() error {
 // matter, and equal clusters get equal plans. Compute returns an error if the input is
 // malformed, for example if a name is empty or occurs twice. It returns no error if a
 // unit has no place.
+//
+// A plan follows these principles:
+//
+//   - A unit stays on its machine if the rules allow it. Only [Scheduler.Rebalance] moves
+//     units to use the machines better. It has a budget of moves.
+//   - If two units cannot share a machine, the unit with the lower priority leaves. If the
+//     priorities are equal, the newer unit leaves.
+//   - Units of high priority are placed first, then units that only few machines can run, then
+//     large units. Units that MachineOf joins are placed together.
+//   - Spread decides which machine is the best for a unit. If machines are equal, SoftConflicts
+//     and Prefer decide, then the [Strategy], then the machine ID.
+//   - If some units find no machine, the scheduler tries other ways to place the new units.
+//     Then it evicts units of lower priority, if [Options] allow preemption.
+//   - Requests never exceed the capacity of a machine, not even while units move.
+//   - If no unit requests resources, the default strategy chooses the machine with the fewest
+//     units, as fleet does.
 func Compute(c Cluster, o Options) (Plan, error) {
 	if err := o.validate(); err != nil {
 		return Plan{}, err

@@ -9,7 +9,8 @@ import (
 // versions, so programs may store and compare them.
 type Code string
 
-// Reasons why a machine refuses a unit, in the order in which they are tested.
+// Reasons why a machine refuses a unit, in the order in which they are tested. If several apply,
+// a plan reports the first one.
 const (
 	CodeMachineLost   Code = "machine-lost"     // the machine is not in the cluster
 	CodeCordoned      Code = "machine-cordoned" // the machine takes no new units

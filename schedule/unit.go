@@ -15,12 +15,15 @@ import (
 // the same name in the [X-Fleet] section of a unit file.
 type Unit struct {
 	Name string
-	// Active units run on a machine. An inactive unit has no machine, uses no
-	// resources and conflicts with no unit.
+	// Active must be true, or the unit gets no machine. An inactive unit uses no
+	// resources, conflicts with no unit, and is not in Plan.Unplaced.
 	Active bool
 	// Generation says how old the unit is: an older unit has a smaller value. If two
 	// units of equal priority cannot share a machine, the newer one leaves. You can use
 	// the index at which etcd created the unit.
+	//
+	// Generation is no queue: it does not order the units that wait for a machine. So a
+	// newer large job can be placed before an older small one. Priority sets that order.
 	Generation uint64
 	// Priority is a number from -1000 to 1000. Units with a higher priority are placed
 	// first. If two units cannot share a machine, the unit with the lower priority
