@@ -1,6 +1,14 @@
 //go:build linux
 
-// Package install writes the operating system to a disk, as the program coreos-install does.
+// Package install writes the operating system to a disk, as the program coreos-install does:
+//
+//	result, err := install.Run(ctx, install.Config{
+//		Device:   disk,    // such as /dev/sdb, or an image file
+//		IfEmpty:  true,    // without this, Run overwrites the data on the disk
+//		BaseURL:  channel, // such as https://updates.example.com/stable
+//		Keyring:  keyring, // the file with the key that signs the channel
+//		UserData: []byte("#cloud-config\nhostname: node2\n"),
+//	})
 //
 // [Run] has five steps. Only the last two change the disk.
 //

@@ -1,6 +1,19 @@
 //go:build linux
 
-// Package netboot installs the operating system on empty machines that boot from the network.
+// Package netboot installs the operating system on empty machines that boot from the network:
+//
+//	machines, err := netboot.ReadList(list) // a file with MAC, name and disk of each machine
+//	server, err := netboot.Open(ctx, netboot.Config{
+//		Machines: machines,
+//		Addr:     netip.MustParseAddrPort(listener.Addr().String()),
+//		Dir:      dir,     // for the records of the installed machines
+//		Server:   updates, // such as https://updates.example.com
+//		Keyring:  keyring,
+//	})
+//	err = server.Serve(ctx, listener)
+//
+// Set Config.Dnsmasq, unless your own DHCP server sends the machines to this one. Set Config.Invite to let
+// them join a cluster. The manual is docs/netboot.md.
 //
 // A listed machine takes these steps:
 //

@@ -1,7 +1,21 @@
 // Package rollout brings a new version of the operating system to the machines of a cluster, and stops at
 // the first machine on which it does not work. It needs only a store: no update service, and no leader.
 //
-// Each machine runs an [Agent]. The machines of a channel share one [Rollout]:
+// Each machine runs an [Agent]:
+//
+//	agent, err := rollout.NewAgent(rollout.Config{
+//		Store:    store,
+//		ID:       "m1",
+//		Image:    &imageInMemory{versions: rollout.Versions{Running: "7"}}, // your Image, or host.Image
+//		Settings: func() (rollout.Settings, error) { return rollout.Settings{Server: "https://updates.example"}, nil },
+//		Healthy:  func(context.Context) error { return nil },
+//	})
+//	running.Go(func() { agent.Run(ctx) }) // a sync.WaitGroup
+//	if err := agent.WaitNeedReboot(ctx); err != nil { // returns when a new version is armed
+//		log.Fatal(err)
+//	}
+//
+// The machines of a channel share one [Rollout]:
 //
 //	idle ──▶ canary ──▶ soak ──▶ rolling ──▶ idle
 //	            └─────────┴─────────┴──▶ halted

@@ -1,4 +1,10 @@
-// Package ingress serves HTTPS by host name through HAProxy.
+// Package ingress serves HTTPS by host name through HAProxy:
+//
+//	cfg := ingress.ProxyConfig{Dir: dir} // such as /run/ingress
+//	argv := ingress.Command(cfg)         // run this as a service
+//	proxy := ingress.NewProxy(cfg)
+//	proxy.Set(ingress.Routes{Sites: []ingress.Site{{Name: "shop.example.com", Backends: backends}}})
+//	running.Go(func() { proxy.Run(ctx) }) // a sync.WaitGroup
 //
 // Each machine runs HAProxy as a service of its own, with the command line from [Command]. A [Proxy]
 // writes its configuration and reloads it. Requests never pass through this process, so they continue

@@ -10,5 +10,9 @@
 //	[Application], [ApplicationName]  the units and the data of one folder, and how they fare
 //	[Overview], [Event]               the whole cluster now, and its history
 //
-// [Judge] gives the verdict on a unit.
+// [Judge] gives the verdict on a unit, from the Unit and the UnitState that its machine reports:
+//
+//	verdict := record.Judge(web, state, "")
+//	fmt.Println(verdict.OK, verdict.Kind)              // false failing
+//	fmt.Println(web.Name, verdict.On(verdict.Machine)) // web.service has failed (exit-code) on m1
 package record
