@@ -4,9 +4,9 @@
 //	_, err := store.Set(ctx, overlay.DefaultPrefix+"/config", config, kv.SetOptions{}) // once, for all hosts
 //
 //	network, err := overlay.New(overlay.Config{
-//		Store:   store, // any kv.Store that all hosts share
-//		Backend: dataplane.Config{}.Backend,
-//		Notify:  func(s overlay.Status) { log.Println(s.Phase, s.Lease.Subnet) },
+//		Store:    store, // any kv.Store that all hosts share
+//		PublicIP: netip.MustParseAddr("192.0.2.1"),
+//		Backend:  dataplane.Config{}.Backend,
 //	})
 //	if err != nil {
 //		log.Fatal(err)

@@ -13,7 +13,9 @@
 //	save := func(w io.Writer) error { _, err := fmt.Fprint(w, sum); return err }
 //	load := func(r io.Reader) error { _, err := fmt.Fscan(r, &sum); return err }
 //	node, err := raftserver.Open(ctx, raftserver.Config{
-//		Dir: dir, URL: "http://10.0.0.2:2380", Join: []string{"http://10.0.0.1:2380"}, // the first member has no Join
+//		Dir:          dir,
+//		URL:          url,  // such as "http://10.0.0.2:2380"
+//		Join:         join, // the URLs of running members; the first member has none
 //		StateMachine: raftstore.InMemory(apply, save, load),
 //	})
 //	result, err := node.Propose(ctx, []byte("40")) // "40"

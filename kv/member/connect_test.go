@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -22,6 +24,32 @@ func withCertificate(t *testing.T, ca *certtest.Authority, name, host string) me
 	cfg.AdvertisePeerURLs = []string{"https://" + l.Addr().String()}
 	cfg.PeerCertFile, cfg.PeerKeyFile = ca.Issue(t, name+"-"+host, host)
 	return cfg
+}
+
+func TestTheSampleListensAtItsOwnURL(t *testing.T) {
+	ctx, dir, ca := t.Context(), t.TempDir(), certtest.New(t)
+	free := porttest.Listen(t, "127.0.0.1:0")
+	addr := free.Addr().(*net.TCPAddr)
+	free.Close()
+	list, caFile := "a=https://"+addr.String(), ca.File()
+	certFile, keyFile := ca.Issue(t, "a", addr.IP.String())
+
+	cluster, err := member.ParseCluster(list)
+	check(err)
+	m, err := member.Open(ctx, member.Config{
+		Name: "a", DataDir: dir, InitialCluster: cluster,
+		PeerCertFile: certFile, PeerKeyFile: keyFile, PeerCAFile: caFile,
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer m.Close(ctx)
+	err = m.WaitReady(ctx)
+	check(err)
+	_, err = m.Set(ctx, "/greeting", "hello", kv.SetOptions{})
+	if err = errors.Join(err, certtest.Handshake("https://"+addr.String(), ca.Client(t, "peer"))); err != nil {
+		t.Error(err)
+	}
 }
 
 func TestAWrongCertificateIsTheReasonOfEachWait(t *testing.T) {

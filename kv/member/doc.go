@@ -2,10 +2,10 @@
 // process, inside a Go program. It combines raft (package raftstore) with the key
 // spaces of etcd.
 //
-//	cluster, err := member.ParseCluster("a=https://10.0.0.1:2380,b=https://10.0.0.2:2380,c=https://10.0.0.3:2380")
+//	cluster, err := member.ParseCluster(list) // "a=https://10.0.0.1:2380,b=https://10.0.0.2:2380,c=https://10.0.0.3:2380"
 //	m, err := member.Open(ctx, member.Config{
 //		Name: "a", DataDir: dir, InitialCluster: cluster,
-//		PeerCertFile: "a.pem", PeerKeyFile: "a.key", PeerCAFile: "ca.pem",
+//		PeerCertFile: certFile, PeerKeyFile: keyFile, PeerCAFile: caFile,
 //	})
 //	if err != nil {
 //		log.Fatal(err)

@@ -7,9 +7,9 @@
 //		log.Fatal(err)
 //	}
 //	defer store.Close()
-//	result, err := store.Txn(ctx, mvcc.Txn{
+//	res, err := store.Txn(ctx, mvcc.Txn{
 //		If:   []mvcc.Compare{{Span: mvcc.Key("jobs/backup"), Field: mvcc.FieldVersion, Is: mvcc.Equal, Number: 0}},
-//		Then: []mvcc.Op{{Put: &mvcc.Put{Key: []byte("jobs/backup"), Value: []byte("m1")}}},
+//		Then: []mvcc.Op{{Put: &mvcc.Put{Key: []byte("jobs/backup"), Value: []byte(owner)}}},
 //	})
 //
 // [OpenLocal] is for one process, and the method V3 gives the replicated [Store]. [Store.Lock] guards a

@@ -2,10 +2,12 @@
 // and joins the cluster.
 //
 //	node, err := raftserver.Open(ctx, raftserver.Config{
-//		Dir:          "/var/lib/sums",
-//		URL:          "https://10.0.0.1:2380",
-//		Initial:      []string{"https://10.0.0.1:2380", "https://10.0.0.2:2380", "https://10.0.0.3:2380"},
-//		CertFile:     "member.pem", KeyFile: "member.key", CAFile: "ca.pem",
+//		Dir:          dir,
+//		URL:          url,  // such as "https://10.0.0.2:2380"
+//		Join:         join, // the URLs of running members; the first member has none
+//		CertFile:     certFile,
+//		KeyFile:      keyFile,
+//		CAFile:       caFile,
 //		StateMachine: raftstore.InMemory(apply, save, load),
 //	})
 //	if err != nil {
