@@ -37,24 +37,36 @@ var (
 	hostDelay = regexp.MustCompile(`The round trip to \S+ takes .*\n`)
 	// terminalNoise is what a terminal does not show.
 	terminalNoise = regexp.MustCompile("\r|\x1b\\[[0-9;?]*[A-Za-z]")
+	// notInAnchor is what GitHub leaves out of the anchor of a heading.
+	notInAnchor = regexp.MustCompile(`[^\w -]`)
 )
 
 const question = "Type yes to go on: "
 
+// readPage returns the commands of a page. A name such as "bad-day.md#all-is-lost" selects one section, with its subsections.
 func readPage(t *testing.T, name string, inLab *strings.Replacer) (steps []pageStep) {
-	text, err := os.ReadFile("../../../docs/" + name)
+	file, anchor, hasSection := strings.Cut(name, "#")
+	text, err := os.ReadFile("../../../docs/" + file)
 	ok(t, err)
 	var heading string
+	sectionLevel := 0  // the level of the section's heading, or 0 outside the section
 	var last *pageStep // nil outside a block with a prompt
 	for i, line := range strings.Split(inLab.Replace(string(text)), "\n") {
 		switch prompt := promptLine.FindStringSubmatch(line); {
-		case prompt != nil:
-			steps = append(steps, pageStep{place: fmt.Sprint(name, ":", i+1), heading: heading, prompt: prompt[1], command: prompt[2]})
-			last = &steps[len(steps)-1]
-		case line == "":
 		case strings.HasPrefix(line, "#"):
 			heading = strings.TrimLeft(line, "# ")
 			last = nil
+			level := strings.Index(line, " ")
+			switch {
+			case anchorOf(heading) == anchor:
+				sectionLevel = level
+			case level <= sectionLevel:
+				sectionLevel = 0
+			}
+		case line == "", hasSection && sectionLevel == 0:
+		case prompt != nil:
+			steps = append(steps, pageStep{place: fmt.Sprint(file, ":", i+1), heading: heading, prompt: prompt[1], command: prompt[2]})
+			last = &steps[len(steps)-1]
 		case !strings.HasPrefix(line, "    "):
 			last = nil
 		case last != nil:
@@ -65,6 +77,10 @@ func readPage(t *testing.T, name string, inLab *strings.Replacer) (steps []pageS
 		t.Fatalf("%s has no command", name)
 	}
 	return steps
+}
+
+func anchorOf(heading string) string {
+	return strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
 }
 
 func (s pageStep) shows(text string) bool { return strings.Contains(strings.Join(s.shown, "\n"), text) }
@@ -130,7 +146,7 @@ type reader struct {
 	values map[string]string   // what the commands have printed in place of the values of the pages
 }
 
-// follow runs all commands of a page. An event happens before the first command under its heading.
+// follow runs all commands of a page or a section. An event happens before the first command under its heading.
 func (r *reader) follow(name string, events map[string]func()) { r.followUntil(name, "", events) }
 
 // followUntil is like follow, and ends before a heading.
