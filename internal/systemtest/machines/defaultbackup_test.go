@@ -72,7 +72,7 @@ $ systemctl is-active load && strake status
 		r.internet.Set(r.hosts[i], netlab.Link{})
 		n.reinstall(i)
 	}
-	n.takeSteps("lost-cluster.md", "2", "3", "4")
+	n.takeSteps("bad-day.md#all-is-lost", "2", "3")
 	transcript(t, r.machines[0], `
 $ fleetctl volume restore --all --yes
 $ eventually `+sql+`'select name from orders'

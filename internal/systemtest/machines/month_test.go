@@ -34,8 +34,8 @@ func TestAMonthOfDailyWorkGoesAsTheManualShows(t *testing.T) {
 	}
 
 	page := reader{site: r.site, inLab: strings.NewReplacer(), values: map[string]string{}}
-	page.followUntil("compose.md", "Run a stack of Swarm", map[string]func(){
-		"Variables and other files": func() {
+	page.follow("compose.md", map[string]func(){
+		"Variables": func() {
 			run(t, m, `sed -i 's/^  web:/&\n    environment: {WEB_CONCURRENCY: "${WORKERS:-1}"}/' /root/shop/compose.yaml`)
 		},
 		"Staging beside production": func() { run(t, m, "echo '# an image of its own' >>/root/shop/app/web.py") },

@@ -147,7 +147,7 @@ func (n *newcomer) placeShop(source, holder string) {
 	n.Fatalf("the shop is not on %s with a copy on %s: %s", source, holder, run(n.T, m, "fleetctl volume list"))
 }
 
-// Each page goes on with the cluster that the one before has left.
+// Each procedure goes on with the cluster that the one before has left.
 func TestTheTutorialAndTheProceduresForTheBadDayWorkAsShown(t *testing.T) {
 	t.Parallel()
 	var n newcomer
@@ -169,19 +169,23 @@ func TestTheTutorialAndTheProceduresForTheBadDayWorkAsShown(t *testing.T) {
 	n.follow("tutorial.md", nil)
 
 	n.placeShop("m1", "m2")
-	n.follow("bad-update.md", nil)
+	n.follow("bad-day.md#an-update-has-damaged-the-data", map[string]func(){
+		"4. Delete the damaged data, and mend the update": func() {
+			n.values["a4kicsztqz"] = n.values["qhai244f7q-38"] // the two sections show different names of kept data
+			n.follow("bad-day.md#fetch-writes-from-kept-data", nil)
+		},
+	})
 
 	n.placeShop("m1", "m2")
 	r.internet.Set(r.hosts[0], netlab.Link{Cut: true}) // so no copy gets the next order
-	run(t, r.machines[0], "curl -sf -d customer=Cy -d product=sail 127.0.0.1:8000/orders")
+	run(t, r.machines[0], "curl -sf -d customer=Bob -d product=oar 127.0.0.1:8000/orders")
 	r.powerOff(0)
-	n.follow("lost-machine.md", map[string]func(){
+	n.follow("bad-day.md#a-machine-with-data-has-died", map[string]func(){
 		"4. Check the site": func() { n.pointName("203.0.113.3") },
-		"5. If the machine returns, fetch its last writes": func() {
+		"5. Bring back a third machine": func() { // the machine returns, and is then lost for good
 			r.powerOn(0)
 			transcript(t, r.machines[1], "\n$ eventually strake status | grep -q 'volume restore shop_data --kept'")
-		},
-		"6. If the machine is lost for good, replace it": func() {
+			n.follow("bad-day.md#fetch-writes-from-kept-data", nil)
 			r.powerOff(0)
 			replace(0)
 			n.prepare(0)
@@ -189,12 +193,12 @@ func TestTheTutorialAndTheProceduresForTheBadDayWorkAsShown(t *testing.T) {
 	})
 
 	run(t, r.machines[1], "strake backup --now")
-	n.follow("drill.md", nil)
+	n.follow("bad-day.md#a-restore-drill", nil)
 	r.powerOff(3)
 
-	n.follow("lost-store.md", map[string]func(){
-		"1. Read the warning":  func() { damageStores(r.machines[2]) },
-		"1. Read the problems": func() { damageStores(r.machines[1], r.machines[2]) },
+	n.follow("bad-day.md#the-store-is-down-or-damaged", map[string]func(){
+		"One member is damaged":    func() { damageStores(r.machines[2]) },
+		"Most members are damaged": func() { damageStores(r.machines[1], r.machines[2]) },
 		"1. Try to bring the machines back": func() {
 			n.placeShop("m2", "m3")
 			r.powerOff(0)
@@ -206,7 +210,7 @@ func TestTheTutorialAndTheProceduresForTheBadDayWorkAsShown(t *testing.T) {
 	for i := range 3 {
 		replace(i)
 	}
-	n.follow("lost-cluster.md", nil)
+	n.follow("bad-day.md#all-is-lost", nil)
 }
 
 func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
@@ -217,7 +221,7 @@ func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
 	for i := range 3 {
 		n.prepare(i)
 	}
-	n.follow("shop.md", map[string]func(){
+	n.follow("sites.md#a-floating-address", map[string]func(){
 		"Pull the plug": func() {
 			time.Sleep(time.Minute) // as the page says
 			holder := r.holder()    // one plug hits both the address and the database
