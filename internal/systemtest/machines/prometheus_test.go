@@ -19,7 +19,7 @@ func TestSoakPrometheusScrapesWithAGrant(t *testing.T) {
 	s := newSite(t, 2, func(c *machinelab.Config) { c.Programs["/usr/bin/prometheus"] = program })
 	m, monitor := s.machines[0], s.machines[1]
 	run(t, m, "/root/strake up")
-	config := regexp.MustCompile(`(?m)^    scrape_configs:\n(    .*\n)+`).FindString(example(t, "../docs/metrics.md"))
+	config := regexp.MustCompile(`(?m)^    scrape_configs:\n(    .*\n)+`).FindString(example(t, "../docs/status.md"))
 	write(t, monitor, "/etc/prometheus/prometheus.yml", "    global: {scrape_interval: 1s}\n"+strings.ReplaceAll(config, "10.0.0.", "10.77.0."))
 	write(t, monitor, "/etc/prometheus/strake.token", run(t, m, "strake grant add prometheus --role read"))
 	write(t, monitor, "/etc/prometheus/strake.pem", run(t, m, "strake grant ca"))
