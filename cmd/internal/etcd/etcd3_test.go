@@ -48,7 +48,7 @@ func dialV3(t *testing.T, target string, settings *tls.Config) *grpc.ClientConn 
 func TestTheTableOfFlagsIsTrue(t *testing.T) {
 	t.Parallel()
 	own := newParser(&flags{}, &configFile{}).Model.Flags
-	rows := regexp.MustCompile(`(?m)^\| (.*?) \| (honoured|ignored|refused) \|`).FindAllStringSubmatch(string(orFail(os.ReadFile("../../../docs/etcd-flags.md"))), -1)
+	rows := regexp.MustCompile(`(?m)^\| (.*?) \| (honoured|ignored|refused) \|`).FindAllStringSubmatch(string(orFail(os.ReadFile("../../../docs/etcd.md"))), -1)
 	if len(rows) == 0 {
 		t.Fatal("the page has no table")
 	}

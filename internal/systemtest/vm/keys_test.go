@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// changeKey follows docs/image.md in copies of the folder of the key. keys-both signs with the old key,
+// changeKey follows docs/os.md in copies of the folder of the key. keys-both signs with the old key,
 // and keys-new has only the new one.
 const changeKey = `cd "$0"; ! test -d keys-new || exit 0
 key() { dir=$1; shift; gpg --homedir "$dir" --batch --quiet "$@"; gpgconf --homedir "$dir" --kill gpg-agent; }

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// A generator makes random requests. It avoids the differences that docs/v3.md lists.
+// A generator makes random requests. It avoids the differences that docs/etcd.md lists.
 type generator struct {
 	*rand.Rand
 	revision int64
