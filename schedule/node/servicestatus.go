@@ -76,7 +76,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 	}
 	for _, addr := range addrs {
 		if !traffic.HasSubnet(s.Fleet.Machines, addr) {
-			return fmt.Errorf("%s is in the subnet of no machine: for an address that your provider routes, use --all-machines, see docs/rented.md", addr)
+			return fmt.Errorf("%s is in the subnet of no machine: for an address that your provider routes, use --all-machines, see docs/sites.md", addr)
 		}
 	}
 	return nil

@@ -20,12 +20,13 @@ import (
 const innerURLs = "1.cache.strake.internal 2.cache.strake.internal 3.cache.strake.internal web.strake.internal local.strake.internal:8080 " +
 	"duo.strake.internal:9000 spread.strake.internal project-app.strake.internal open.strake.internal:8081"
 
-// firewallCommands returns the block of docs/host.md that has a word.
+// firewallCommands returns the block of docs/host.md that has a word, without its prompts.
 func firewallCommands(t *testing.T, word string) string {
 	page, err := os.ReadFile("../../../docs/host.md")
 	ok(t, err)
 	blocks := regexp.MustCompile(`(?m)(^    .*\n)+`).FindAllString(string(page), -1)
-	return blocks[slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, word) })]
+	i := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, word) })
+	return strings.ReplaceAll(blocks[i], "all# ", "")
 }
 
 // awaitInnerAnswers asks each server from each machine, and from a container on each machine.
@@ -99,7 +100,7 @@ func TestOnlyTheClusterReachesPrivatePortsOnRentedServers(t *testing.T) {
 	t.Parallel()
 	r := bootRented(t, calm+"api: {listen-all: false}\n", []netlab.Access{netlab.Public, netlab.Public, netlab.Public})
 	m1, m2, m3 := r.unpack("private.txtar"), r.machines[1], r.machines[2]
-	run(t, m2, "ufw logging off && ufw --force enable\n"+firewallCommands(t, "ufw allow 2379"))
+	run(t, m2, "ufw logging off\n"+firewallCommands(t, "ufw allow 2379"))
 	run(t, m3, "systemctl enable --now firewalld\n"+firewallCommands(t, "firewall-cmd"))
 	run(t, m2, "systemctl enable ufw")
 	r.form()

@@ -139,7 +139,7 @@ func TestASiteSurvivesItsMachineWithTheAPIOfAProvider(t *testing.T) {
 	transcript(t, m, `
 $ ! strake https `+rentedAddr+`
 --all-machines
-docs/rented.md
+docs/sites.md
 $ for s in provider dns; do echo 'Authorization: Bearer sesame' | fleetctl secret set $s-header; done
 $ fleetctl apply rented
 $ eventually strake status`)

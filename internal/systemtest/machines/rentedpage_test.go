@@ -19,14 +19,24 @@ import (
 	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
-var pageOverride = regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`)
+// providerSection has the commands that need the API of a provider.
+const providerSection = "sites.md#with-the-api-of-your-provider"
 
-// followPage runs the commands of docs/rented.md, with a test CA and a mock provider.
-func (p *provider) followPage(withFirewall bool) {
-	text, err := os.ReadFile("../../../docs/rented.md")
-	ok(p.T, err)
+// overrideOfPage returns the first Compose file that a page of the manual shows.
+func overrideOfPage(t *testing.T, name string) string {
+	text, err := os.ReadFile("../../../docs/" + name)
+	ok(t, err)
+	override := regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`).Find(text)
+	if override == nil {
+		t.Fatalf("%s has no Compose file", name)
+	}
+	return string(override)
+}
+
+// followManual runs the commands of the manual for rented servers, with a test CA and a mock provider.
+func (p *provider) followManual(withFirewall bool) {
 	m1 := p.machines[0]
-	write(p.T, m1, "/root/shop/compose.override.yaml", pageOverride.FindString(string(text)))
+	write(p.T, m1, "/root/shop/compose.override.yaml", overrideOfPage(p.T, "ports.md"))
 	p.copyUnits("floating-address.service", "claim-address.service")
 	const caAddr = "198.51.100.1"
 	authority, _ := startPebble(p.T, p.outside, caAddr, "203.0.113.1", 90*24*time.Hour)
@@ -34,17 +44,15 @@ func (p *provider) followPage(withFirewall bool) {
 	ok(p.T, err)
 	write(p.T, m1, "/root/ca.pem", string(signer))
 
-	inLab := []string{"TOKEN", "sesame"}
-	if !withFirewall {
-		inLab = append(inLab, "# ufw ", "# true ")
+	r := reader{site: p.site, inLab: strings.NewReplacer("TOKEN", "sesame")}
+	r.follow("host.md#systemd-resolved", nil)
+	if withFirewall {
+		r.follow("host.md#firewalls", nil)
 	}
-	r := reader{site: p.site, inLab: strings.NewReplacer(inLab...)}
-	r.follow("rented.md", map[string]func(){
-		"Keep ports private": func() {
-			p.form()
-			run(p.T, m1, "strake https --all-machines --acme admin@example.com --acme-directory https://"+caAddr+":14000/dir --acme-roots /root/ca.pem")
-		},
-	})
+	p.form()
+	run(p.T, m1, "strake https --all-machines --acme admin@example.com --acme-directory https://"+caAddr+":14000/dir --acme-roots /root/ca.pem")
+	r.follow("ports.md#close-a-published-port", nil)
+	r.follow(providerSection, nil)
 }
 
 // openPorts tries the well-known ports of an address from outside, and each port that a process in the lab listens on.
@@ -95,7 +103,7 @@ func TestThePageForRentedServersOpensOnlyItsPorts(t *testing.T) {
 				run(t, m, "podman load -q </images/servers.tar && ufw logging off && systemctl unmask ssh && systemctl start ssh")
 			}
 			stop := r.internet.Capture()
-			startProvider(r).followPage(withFirewall)
+			startProvider(r).followManual(withFirewall)
 			for i, addr := range []string{"203.0.113.1", "203.0.113.2", "203.0.113.3", rentedAddr} {
 				r.awaitFromOutside(fmt.Sprintf("curl -skm 5 --connect-to ::%s: https://%s | cut -d ' ' -f 1", addr, shopName), "php=1\n")
 				order := fmt.Sprintf("curl -skm 20 --connect-to ::%s: https://%s/order", addr, shopName)
