@@ -22,5 +22,5 @@
 // An interrupted installation thus leaves a disk that does not boot, and that counts as empty.
 //
 // Run mounts nothing, so an image file needs no root. It uses the programs gpgv, debugfs and e2fsck, and
-// wipefs for [Config.IfEmpty]. The manual is docs/install.md.
+// wipefs for [Config.IfEmpty]. The manual is docs/os.md.
 package install

@@ -13,7 +13,7 @@
 //	err = server.Serve(ctx, listener)
 //
 // Set Config.Dnsmasq, unless your own DHCP server sends the machines to this one. Set Config.Invite to let
-// them join a cluster. The manual is docs/netboot.md.
+// them join a cluster. The manual is docs/os.md.
 //
 // A listed machine takes these steps:
 //

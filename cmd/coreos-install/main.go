@@ -3,7 +3,7 @@
 //	coreos-install -d /dev/sda -C stable -c config.yaml
 //
 // It asks nothing and does not reboot. If a check fails, the exit status is 1 and the disk is unchanged.
-// See docs/install.md.
+// See docs/os.md.
 package main
 
 import "github.com/strakeproject/strake/cmd/internal/coreosinstall"

@@ -32,7 +32,7 @@
 // file of --config-file. A flag overrides the variable, and the variable overrides the file.
 // Beside a file, each flag and variable gives a warning, because etcd ignores them.
 // Flags of other etcd versions that have no effect here are logged once and ignored.
-// docs/etcd-flags.md has each flag of etcd 3.7.
+// docs/etcd.md has each flag of etcd 3.7.
 //
 // The exit status is 0 after SIGTERM or SIGINT and after the member was removed from its
 // cluster, 2 for an invalid flag, and 1 for other errors. A leader transfers its leadership

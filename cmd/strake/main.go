@@ -7,7 +7,7 @@
 //	strake status
 //
 // The file /etc/strake.yaml is optional. Called by the name of another program of this module, such as
-// etcdctl, strake is that program. The manual begins at docs/start.md.
+// etcdctl, strake is that program. The manual begins at docs/tutorial.md.
 //
 // The exit status is 2 for an invalid command line, and 1 for other errors.
 package main

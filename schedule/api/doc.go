@@ -26,5 +26,5 @@
 // Users of the API can run any command as root on all machines, unless [WithCaller] gives them a lower [Role].
 // Serve it on a Unix socket and restrict access with the file mode of the socket. Each change is an event with its author.
 //
-// docs/api.md lists the routes, and docs/migrate.md the differences from fleet 1.0.
+// docs/api.md lists the routes, and docs/fleet.md the differences from fleet 1.0.
 package api

@@ -137,7 +137,7 @@ func TestLaterMessagesNameTheService(t *testing.T) {
 	_, _, err = bundle.ReadFolder(p.FS())
 	for text, want := range map[string]string{
 		fmt.Sprint(err): "compose.yaml: line 6: service db: volumes: Volume=./data:/data: the files of shop-db.container are larger than 1048576 bytes: " +
-			"move the files away, and bring them in with fleetctl volume import --new before you apply the folder; see docs/compose.md",
+			"move the files away, and bring them in with fleetctl volume import --new before you apply the folder; see docs/compose-reference.md",
 		"unit shop-db.container has failed":         "unit shop-db.container (compose.yaml: line 2: service db) has failed",
 		"shop_rows.volume: it exists":               "compose.yaml: line 7: volume rows: it exists",
 		"own.container: line 3: shop-db.container ": "own.container: line 3: shop-db.container ",

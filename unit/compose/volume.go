@@ -110,7 +110,7 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		source, _ = s.relativePath(origin, v.Source)
 		line := s.add(origin, "Volume", escapeForSystemd(source+":"+target))
 		line.trouble = tooLarge
-		line.advice = ": " + s.adviceOnLargeMount(v) + "; see docs/compose.md"
+		line.advice = ": " + s.adviceOnLargeMount(v) + "; see docs/compose-reference.md"
 		if s.isWritten(source) { // by default the data has the name of a unit, and a renamed service would start without it
 			s.add(origin, "X-Fleet.Data", source+":"+path.Join(s.project.Name+".compose", strings.ReplaceAll(source, `\`, "_")))
 		}

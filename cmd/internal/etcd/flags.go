@@ -14,7 +14,7 @@ import (
 )
 
 // flags holds the supported command-line flags; isIgnored lists those without effect, and
-// docs/etcd-flags.md has both. Lists are comma-separated. Fields of type uint are durations
+// docs/etcd.md has both. Lists are comma-separated. Fields of type uint are durations
 // in milliseconds.
 type flags struct {
 	Member     memberFlags     `embed:"" group:"member"`

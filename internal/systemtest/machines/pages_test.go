@@ -27,7 +27,7 @@ type pageStep struct {
 var (
 	promptLine = regexp.MustCompile(`^    (\$|all#|m\d#) (.*)`)
 	// onlyLooks matches the commands that change nothing. A reader repeats them until the cluster has settled.
-	onlyLooks = regexp.MustCompile(`^(strake status|fleetctl (volume points|status|logs)|podman exec|curl (https|--resolve))`)
+	onlyLooks = regexp.MustCompile(`^(strake status|fleetctl (volume points|volume list|status|logs)|podman exec|curl (https|--resolve))`)
 	// variable matches what differs between two runs: tokens, times, ages, names of machines, and long words, which count if they have a digit.
 	variable = regexp.MustCompile(`S1\.\S+|((Mon|Tue|Wed|Thu|Fri|Sat|Sun) )?\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?|(\d+[hms])+ old(, current)?|\bm\d\b|\b[0-9a-z]{6,}(-\d+)?\b`)
 	spaces   = regexp.MustCompile(`[ \t]+`)
@@ -147,14 +147,8 @@ type reader struct {
 }
 
 // follow runs all commands of a page or a section. An event happens before the first command under its heading.
-func (r *reader) follow(name string, events map[string]func()) { r.followUntil(name, "", events) }
-
-// followUntil is like follow, and ends before a heading.
-func (r *reader) followUntil(name, end string, events map[string]func()) {
+func (r *reader) follow(name string, events map[string]func()) {
 	for _, step := range readPage(r.T, name, r.inLab) {
-		if end != "" && step.heading == end {
-			break
-		}
 		if event := events[step.heading]; event != nil {
 			event()
 			delete(events, step.heading)

@@ -221,6 +221,7 @@ func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
 	for i := range 3 {
 		n.prepare(i)
 	}
+	n.follow("tutorial.md#2-start-the-cluster", nil)
 	n.follow("sites.md#a-floating-address", map[string]func(){
 		"Pull the plug": func() {
 			time.Sleep(time.Minute) // as the page says

@@ -19,7 +19,7 @@ import (
 
 // KnownHosts verifies the keys of hosts with a known_hosts file of OpenSSH's format. It adds
 // new hosts to the file if the user accepts them. The file may have wildcards, hashed names, and
-// the markers @revoked and @cert-authority. An invalid line is an error.
+// the markers @revoked and @cert-authority. An invalid line is skipped, unless the file has no valid one.
 type KnownHosts struct {
 	// Path is the path of the file, and may begin with "~/". The file need not exist.
 	// Default "~/.fleetctl/known_hosts".
