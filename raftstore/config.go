@@ -28,7 +28,7 @@ type Config struct {
 	// holds a member.
 	Join *Cluster
 	// URLs are the URLs under which the other members reach this one. Only a member that joins
-	// needs them.
+	// needs them. ErrNoLeader tells if the cluster knows none of them.
 	URLs []string
 	// Token distinguishes clusters with the same members. Default "etcd-cluster".
 	Token string
@@ -130,6 +130,8 @@ func (c *Config) fill() error {
 		return errors.New("raftstore: Config.Dir is empty")
 	case c.StateMachine == nil:
 		return errors.New("raftstore: Config.StateMachine is nil")
+	case lacksFunction(c.StateMachine):
+		return errors.New("raftstore: InMemory needs all three functions")
 	case c.Log == nil:
 		return errors.New("raftstore: Config.Log is nil")
 	case c.Transport == nil:

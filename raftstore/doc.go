@@ -14,8 +14,8 @@
 //	load := func(r io.Reader) error { _, err := fmt.Fscan(r, &sum); return err }
 //	node, err := raftserver.Open(ctx, raftserver.Config{
 //		Dir:          dir,
-//		URL:          url,  // such as "http://10.0.0.2:2380"
-//		Join:         join, // the URLs of running members; the first member has none
+//		URL:          url,      // such as "http://10.0.0.2:2380"
+//		Initial:      founders, // the URLs of all three; a later member has Join instead
 //		StateMachine: raftstore.InMemory(apply, save, load),
 //	})
 //	result, err := node.Propose(ctx, []byte("40")) // "40"

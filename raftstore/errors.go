@@ -7,7 +7,8 @@ var (
 	// ErrDropped: the command was not applied and never will be. A retry is safe.
 	ErrDropped = errors.New("raftstore: command dropped before it was committed")
 	// ErrNoLeader: the cluster had no leader before the context ended. The command was not
-	// applied. A retry is safe. The text goes on with the reason why each peer is unreachable.
+	// applied. A retry is safe. The text goes on with the reason why each peer is unreachable. If that is
+	// a wrong setting, the error also matches ErrMismatch, or has a *tls.CertificateVerificationError.
 	ErrNoLeader = errors.New("raftstore: no leader")
 	// ErrOverloaded: the queue of proposals is full. The command was not applied. Retry later.
 	ErrOverloaded = errors.New("raftstore: proposal queue is full")

@@ -32,6 +32,11 @@ func InMemory(apply func(Command) []byte, save func(io.Writer) error, load func(
 	return &inMemory{apply: apply, save: save, load: load, files: durable.OS()}
 }
 
+func lacksFunction(m StateMachine) bool {
+	s, ok := m.(*inMemory)
+	return ok && (s.apply == nil || s.save == nil || s.load == nil)
+}
+
 // inMemory is the state machine that InMemory returns. Its file has one header line
 // (imageHeader), followed by the bytes that the user's save function wrote.
 type inMemory struct {

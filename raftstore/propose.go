@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -89,9 +90,15 @@ func (n *Node) route(ctx context.Context, kind callKind, cmd []byte) Outcome {
 
 // noLeader returns the error of a wait for a leader that has ended.
 func (n *Node) noLeader(ended error) error {
+	self, _ := n.membership().member(n.id)
+	isKnownURL := func(u string) bool { return slices.Contains(self.PeerURLs, u) }
+	if len(n.cfg.URLs) > 0 && len(self.PeerURLs) > 0 && !slices.ContainsFunc(n.cfg.URLs, isKnownURL) {
+		const format = "%w (%w: the cluster knows this directory at %s, not at %s; change that URL first): %w"
+		return fmt.Errorf(format, ErrNoLeader, ErrMismatch, self.PeerURLs[0], n.cfg.URLs[0], ended)
+	}
 	if t, ok := n.cfg.Transport.(interface{ Unreachable() error }); ok {
-		if reasons := t.Unreachable(); reasons != nil { // %v: a peer's refusal must not change what the error matches
-			return fmt.Errorf("%w (%v): %w", ErrNoLeader, reasons, ended)
+		if reasons := t.Unreachable(); reasons != nil {
+			return fmt.Errorf("%w (%w): %w", ErrNoLeader, reasons, ended)
 		}
 	}
 	return fmt.Errorf("%w: %w", ErrNoLeader, ended)
@@ -165,8 +172,9 @@ func (n *Node) await(ctx context.Context, q *callQueue, c *call) Outcome {
 		return out
 	default:
 	}
-	if out := c.known.Load(); out != nil {
-		return *out // the leader has applied it, this member not yet
+	// The leader has applied it, and this member not yet. A caller that may still read the state must not see a success.
+	if out := c.known.Load(); out != nil && (c.kind != callCommand || n.ctx.Err() != nil) {
+		return *out
 	}
 	return Outcome{Err: errors.Join(ErrOutcomeUnknown, why)}
 }

@@ -1,4 +1,4 @@
-// Command statemachine replicates a state of its own, a sum. It starts one member, lets two more join, and closes the
+// Command statemachine replicates a state of its own, a sum. It starts three members, lets a fourth join, and closes the
 // first. In production, each member has a process and a machine of its own, and a certificate.
 package main
 
@@ -52,37 +52,41 @@ func run() error {
 	}
 	defer os.RemoveAll(dir)
 
-	urls := []string{"http://127.0.0.1:23821", "http://127.0.0.1:23822", "http://127.0.0.1:23823"}
-	nodes, states := make([]*raftstore.Node, len(urls)), make([]sum, len(urls))
-	for i, url := range urls {
-		s := &states[i]
-		nodes[i], err = raftserver.Open(ctx, raftserver.Config{
-			Dir:          filepath.Join(dir, strconv.Itoa(i)),
-			URL:          url,
-			Join:         urls[:i], // the first member founds the cluster
-			StateMachine: raftstore.InMemory(s.apply, s.save, s.load),
-		})
-		if err != nil {
+	founders := []string{"http://127.0.0.1:23821", "http://127.0.0.1:23822", "http://127.0.0.1:23823"}
+	open := func(name string, cfg raftserver.Config, s *sum) (*raftstore.Node, error) {
+		cfg.Dir = filepath.Join(dir, name)
+		cfg.StateMachine = raftstore.InMemory(s.apply, s.save, s.load)
+		return raftserver.Open(ctx, cfg)
+	}
+	nodes := make([]*raftstore.Node, len(founders))
+	for i, url := range founders {
+		if nodes[i], err = open(strconv.Itoa(i), raftserver.Config{URL: url, Initial: founders}, new(sum)); err != nil {
 			return err
 		}
 		defer nodes[i].Close(context.Background())
 	}
-
 	result, err := nodes[0].Propose(ctx, []byte("40"))
 	if err != nil {
 		return err
 	}
-	fmt.Println("through the first member:", string(result))
+	fmt.Println("through a founder:", string(result))
+
+	state := new(sum)
+	later, err := open("later", raftserver.Config{URL: "http://127.0.0.1:23824", Join: founders}, state)
+	if err != nil {
+		return err
+	}
+	defer later.Close(context.Background())
 	if err := nodes[0].Close(ctx); err != nil {
 		return err
 	}
-	if _, err := nodes[1].ReadBarrier(ctx); err != nil { // the local state now has all acknowledged commands
+	if _, err := later.ReadBarrier(ctx); err != nil { // the local state now has all acknowledged commands
 		return err
 	}
-	fmt.Println("the second member reads:", states[1].Load())
-	if result, err = nodes[2].Propose(ctx, []byte("2")); err != nil {
+	fmt.Println("the later member reads:", state.Load())
+	if result, err = later.Propose(ctx, []byte("2")); err != nil {
 		return err
 	}
-	fmt.Println("through the third member:", string(result))
+	fmt.Println("through the later member:", string(result))
 	return nil
 }

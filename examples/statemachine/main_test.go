@@ -3,7 +3,7 @@ package main
 func Example() {
 	main()
 	// Output:
-	// through the first member: 40
-	// the second member reads: 40
-	// through the third member: 42
+	// through a founder: 40
+	// the later member reads: 40
+	// through the later member: 42
 }

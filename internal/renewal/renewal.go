@@ -75,7 +75,7 @@ func (l *Lock) keep(ctx context.Context) error {
 		case errors.Is(err, ErrLost):
 			return err
 		case !time.Now().Before(end):
-			return fmt.Errorf("%w: not renewed in time: %w", ErrLost, err)
+			return fmt.Errorf("%w: not renewed in time: %v", ErrLost, err)
 		default:
 			l.Logger.Warn("cannot renew the lock, retrying", "err", err)
 		}

@@ -3,6 +3,7 @@ package httppeer
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -63,18 +64,36 @@ func (t *Transport) Peers() []PeerStats {
 }
 
 // Unreachable returns nil, or one error with PeerStats.Err of each peer that has one. A Node adds it to ErrNoLeader.
+// It wraps only the errors that a wrong setting causes: raftstore.ErrMismatch, and *tls.CertificateVerificationError.
 func (t *Transport) Unreachable() error {
-	var reasons []string
+	var all unreachable
 	for _, p := range t.Peers() {
-		if p.Err != nil {
-			reasons = append(reasons, fmt.Sprintf("member %s: %v", p.Name, p.Err))
+		if p.Err == nil {
+			continue
 		}
+		reason := fmt.Sprintf("member %s: %v", p.Name, p.Err)
+		if errors.Is(p.Err, raftstore.ErrMismatch) {
+			reason += ": all founders need the same list of members, and a directory keeps the list of its first start"
+			all.causes = append(all.causes, raftstore.ErrMismatch)
+		}
+		if rejected, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
+			all.causes = append(all.causes, rejected)
+		}
+		all.reasons = append(all.reasons, reason)
 	}
-	if reasons == nil {
+	if all.reasons == nil {
 		return nil
 	}
-	return errors.New(strings.Join(reasons, "; "))
+	return &all
 }
+
+type unreachable struct {
+	reasons []string
+	causes  []error
+}
+
+func (u *unreachable) Error() string   { return strings.Join(u.reasons, "; ") }
+func (u *unreachable) Unwrap() []error { return u.causes }
 
 // peer is the client side of the connections to another member.
 type peer struct {

@@ -3,8 +3,8 @@
 //
 //	node, err := raftserver.Open(ctx, raftserver.Config{
 //		Dir:          dir,
-//		URL:          url,  // such as "https://10.0.0.2:2380"
-//		Join:         join, // the URLs of running members; the first member has none
+//		URL:          url,      // such as "https://10.0.0.2:2380"
+//		Initial:      founders, // the URLs of all three; a later member has Join instead
 //		CertFile:     certFile,
 //		KeyFile:      keyFile,
 //		CAFile:       caFile,

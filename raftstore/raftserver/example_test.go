@@ -12,10 +12,10 @@ import (
 	"github.com/strakeproject/strake/raftstore/raftserver"
 )
 
-// The first member of a cluster. Its state is a sum.
+// A cluster of one member. Its state is a sum.
 func Example() {
 	ctx, url := context.Background(), "http://127.0.0.1:23831"
-	var join []string                    // a later member has the URL of this one
+	founders := []string{url}
 	var certFile, keyFile, caFile string // between machines, set these, and use https
 	dir, err := os.MkdirTemp("", "sum")
 	if err != nil {
@@ -34,7 +34,7 @@ func Example() {
 	node, err := raftserver.Open(ctx, raftserver.Config{
 		Dir:          dir,
 		URL:          url,
-		Join:         join,
+		Initial:      founders,
 		CertFile:     certFile,
 		KeyFile:      keyFile,
 		CAFile:       caFile,

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"path/filepath"
 	"slices"
@@ -21,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
 
-// Config configures a member. Dir, URL and StateMachine are required.
+// Config configures a member. Dir, URL and StateMachine are required, and Initial or Join.
 type Config struct {
 	// Dir is the data directory. If it has a member, Open restarts that member, and ignores Initial and Join.
 	Dir string
@@ -32,7 +33,8 @@ type Config struct {
 	StateMachine raftstore.StateMachine
 
 	// Initial has the URLs of all members of a new cluster, this one included. Give each the same list.
-	// Default: this member alone, unless Join is set.
+	// The others then refuse a founder that has lost its directory. A single founder has no such guard, and would found
+	// a second cluster: when others have joined it, replace its Initial with Join.
 	Initial []string
 	// Join has the URLs of some members of a running cluster, which this member joins.
 	Join []string
@@ -135,8 +137,10 @@ func (c Config) raft() (r raftstore.Config, _ error) {
 		return r, errors.New("Config.Raft.FS needs a log on the same file system: use raftstore.Open")
 	case c.Dir == "" || c.URL == "" || c.StateMachine == nil:
 		return r, errors.New("Config.Dir, URL and StateMachine are required")
-	case len(c.Initial) > 0 && len(c.Join) > 0:
-		return r, errors.New("Config.Initial is for a new cluster, and Config.Join for a running one: set only one")
+	case (len(c.Initial) > 0) == (len(c.Join) > 0):
+		return r, errors.New("Config.Initial is for a new cluster, and Config.Join for a running one: set exactly one")
+	case slices.Equal(c.Join, []string{c.URL}):
+		return r, errors.New("Config.Join has only this member's URL")
 	case len(c.Initial) > 0 && !slices.Contains(c.Initial, c.URL):
 		return r, fmt.Errorf("Config.Initial lacks this member's URL %s", c.URL)
 	}
@@ -148,11 +152,7 @@ func (c Config) raft() (r raftstore.Config, _ error) {
 		}
 		names[u] = parsed.Host
 	}
-	founders := c.Initial
-	if len(c.Initial)+len(c.Join) == 0 {
-		founders = []string{c.URL}
-	}
-	for _, u := range founders {
+	for _, u := range c.Initial {
 		r.Initial = append(r.Initial, raftstore.InitialMember{Name: names[u], URLs: []string{u}})
 	}
 	r.Dir = c.Dir
@@ -172,6 +172,9 @@ func (c Config) parse(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || text != scheme+"://"+u.Host || u.Hostname() == "" || cmp.Or(u.Port(), "0") == "0" {
 		return nil, fmt.Errorf("the URL %q must be like %s://10.0.0.1:2380 %s", text, scheme, reason)
+	}
+	if addr, err := netip.ParseAddr(u.Hostname()); err == nil && addr.IsUnspecified() {
+		return nil, fmt.Errorf("no other member can reach the URL %q: to listen on all addresses, set Config.Listener", text)
 	}
 	return u, nil
 }

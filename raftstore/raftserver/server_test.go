@@ -2,6 +2,7 @@ package raftserver_test
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -83,6 +84,7 @@ func wantError(t *testing.T, err error, texts ...string) {
 func TestMembersJoinRestartAndAreReplaced(t *testing.T) {
 	ca := certtest.New(t)
 	a, b, c := newConfig(t, ca, "127.0.0.1"), newConfig(t, ca, "127.0.0.1"), newConfig(t, ca, "127.0.0.1")
+	a.Initial = []string{a.URL}
 	first := mustOpen(t, a)
 	wantCount(t, first, "1")
 	b.Join = []string{"https://127.0.0.1:1", a.URL}
@@ -113,6 +115,7 @@ func TestMembersJoinRestartAndAreReplaced(t *testing.T) {
 func TestAJoinNeedsACertificateForItsHost(t *testing.T) {
 	ca := certtest.New(t)
 	a := newConfig(t, ca, "127.0.0.1")
+	a.Initial = []string{a.URL}
 	first := mustOpen(t, a)
 	foreign := newConfig(t, certtest.New(t), "127.0.0.1")
 	foreign.CAFile = ca.File()
@@ -142,8 +145,9 @@ func TestAWaitNamesItsLastCause(t *testing.T) {
 		_, err = n.Propose(within(t, 100*time.Millisecond), nil)
 	}
 	wantError(t, err, "no leader", "certificate is valid for 10.0.0.9, not 127.0.0.1")
-	if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v, want ErrNoLeader and the error of the context", err)
+	_, isCertificate := errors.AsType[*tls.CertificateVerificationError](err)
+	if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || !isCertificate {
+		t.Errorf("got %v, want ErrNoLeader with the errors of the context and of the certificate", err)
 	}
 
 	lonely := newConfig(t, ca, "127.0.0.1")
@@ -152,16 +156,41 @@ func TestAWaitNamesItsLastCause(t *testing.T) {
 	wantError(t, err, "deadline exceeded", "refused")
 }
 
+func TestAnotherListAndAnotherURLAreAMismatch(t *testing.T) {
+	ca := certtest.New(t)
+	a, b := newConfig(t, ca, "127.0.0.1"), newConfig(t, ca, "127.0.0.1")
+	a.Initial = []string{a.URL, b.URL}
+	b.Initial = []string{a.URL, b.URL, "https://127.0.0.1:1"}
+	await := func(n *raftstore.Node, text string) {
+		var err error
+		for ctx := within(t, time.Minute); ctx.Err() == nil && !errors.Is(err, raftstore.ErrMismatch); {
+			_, err = n.ReadBarrier(within(t, 100*time.Millisecond))
+		}
+		wantError(t, err, text)
+	}
+	n := mustOpen(t, a)
+	mustOpen(t, b)
+	await(n, "the same list")
+
+	ok(t, n.Close(t.Context()))
+	moved := newConfig(t, ca, "127.0.0.1")
+	moved.Dir, moved.Initial = a.Dir, []string{moved.URL}
+	await(mustOpen(t, moved), "knows this directory at "+a.URL)
+}
+
 func TestASettingWithoutAnEffectIsRefused(t *testing.T) {
 	const own = "http://127.0.0.1:2380"
 	for text, cfg := range map[string]raftserver.Config{
 		"are required":                     {},
-		"like http://10.0.0.1:2380":        {URL: "127.0.0.1:2380"},
-		"without Config.CertFile":          {URL: "https://127.0.0.1:2380"},
-		"with Config.CertFile":             {URL: own, CertFile: "a.pem"},
-		`"http://127.0.0.1:0"`:             {URL: "http://127.0.0.1:0"},
+		"like http://10.0.0.1:2380":        {URL: "127.0.0.1:2380", Join: []string{"http://127.0.0.2:2380"}},
+		"without Config.CertFile":          {URL: "https://127.0.0.1:2380", Join: []string{"http://127.0.0.2:2380"}},
+		"with Config.CertFile":             {URL: own, CertFile: "a.pem", Join: []string{"http://127.0.0.2:2380"}},
+		`"http://127.0.0.1:0"`:             {URL: "http://127.0.0.1:0", Join: []string{"http://127.0.0.2:2380"}},
 		"lacks this member's URL":          {URL: own, Initial: []string{"http://127.0.0.2:2380"}},
-		"set only one":                     {URL: own, Initial: []string{own}, Join: []string{own}},
+		"set exactly one":                  {URL: own},
+		"only this member's URL":           {URL: own, Join: []string{own}},
+		"set Config.Listener":              {URL: "http://0.0.0.0:2380", Join: []string{own}},
+		"for a running one":                {URL: own, Initial: []string{own}, Join: []string{own}},
 		"has a field that Open sets itsel": {URL: own, Raft: raftstore.Config{Name: "a"}},
 	} {
 		cfg.Dir = t.TempDir()

@@ -2,6 +2,7 @@ package faulttest
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"sync"
@@ -129,7 +130,7 @@ func (d deaf) Send(m raftstore.Message) {
 	}
 }
 
-func TestACallerWhoDoesNotWaitForItsOwnMemberGetsItsResult(t *testing.T) {
+func TestProposeSucceedsOnlyWhenItsOwnMemberHasAppliedTheCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lost atomic.Uint64
 		c := newCluster(t, "a", "b", "c")
@@ -145,8 +146,8 @@ func TestACallerWhoDoesNotWaitForItsOwnMemberGetsItsResult(t *testing.T) {
 		defer cancel()
 		begin := time.Now()
 		result, err := node.Propose(ctx, []byte("impatient"))
-		if err != nil || len(result) == 0 || time.Since(begin) != 50*time.Millisecond {
-			t.Errorf("after %v: %q, %v, want a result after 50ms", time.Since(begin), result, err)
+		if !errors.Is(err, raftstore.ErrOutcomeUnknown) || time.Since(begin) != 50*time.Millisecond {
+			t.Errorf("after %v: %q, %v, want ErrOutcomeUnknown after 50ms", time.Since(begin), result, err)
 		}
 		shown := func() bool {
 			commands, err := c.host(follower).state.commands()
