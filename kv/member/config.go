@@ -41,7 +41,7 @@ type Config struct {
 	PeerTLS *httppeer.TLS
 	// PeerListeners accept the connections of peers; see Listen. The Member closes them, and adds the TLS of
 	// PeerCertFile. Default: Open listens at AdvertisePeerURLs if InitialCluster has several members, or if Join or
-	// PeerCertFile is set.
+	// PeerCertFile is set. A member with peers otherwise listens at its stored URLs.
 	PeerListeners []net.Listener
 	// DialPeer opens connections to peers. Default: net.Dialer.
 	DialPeer func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -136,6 +136,8 @@ const (
 // maxElection is the longest election timeout that etcd 3.4 accepts.
 const maxElection = 50 * time.Second
 
+func (c *Config) isSelf(m raftstore.InitialMember) bool { return m.Name == c.Name }
+
 func (c *Config) fill() error {
 	c.Name = cmp.Or(c.Name, DefaultName)
 	c.DataDir = cmp.Or(c.DataDir, c.Name+".etcd")
@@ -151,7 +153,7 @@ func (c *Config) fill() error {
 	}
 	if len(c.AdvertisePeerURLs) == 0 {
 		c.AdvertisePeerURLs = []string{DefaultPeerURL}
-		if i := slices.IndexFunc(c.InitialCluster, func(m raftstore.InitialMember) bool { return m.Name == c.Name }); i >= 0 {
+		if i := slices.IndexFunc(c.InitialCluster, c.isSelf); i >= 0 {
 			c.AdvertisePeerURLs = c.InitialCluster[i].URLs
 		}
 	}

@@ -93,8 +93,16 @@ func TestAJoinNeedsAddMemberAndEndsWithAVote(t *testing.T) {
 	}
 	b.PeerListeners = nil // Open has closed it
 	must(first.AddMember(ctx, b.AdvertisePeerURLs))
+	alone := b
+	alone.Join, alone.DataDir = nil, t.TempDir()
+	check(must(member.Open(ctx, alone)).Close(ctx))
+	alone.Join = b.Join
+	if _, err := member.Open(ctx, alone); !errors.Is(err, raftstore.ErrMismatch) {
+		t.Fatalf("after a start without Join: got %v, want ErrMismatch", err)
+	}
 	for _, start := range []string{"first", "second"} {
 		second := must(member.Open(ctx, b))
+		b.Join, b.AdvertisePeerURLs = nil, nil // the directory has all that
 		check(second.WaitReady(ctx))
 		if got := second.Members(); len(got) != 2 || got[0].Learner || got[1].Learner {
 			t.Errorf("%s start: got the members %+v, want two voters", start, got)
@@ -106,9 +114,9 @@ func TestAJoinNeedsAddMemberAndEndsWithAVote(t *testing.T) {
 func TestSettingsThatContradictEachOtherAreRefused(t *testing.T) {
 	cert, key := certtest.New(t).Issue(t, "a", "127.0.0.1")
 	for want, cfg := range map[string]member.Config{
-		"set only Join":          {Join: []string{"http://127.0.0.1:1"}, Existing: true},
-		"does not fit the setti": {PeerCertFile: cert, PeerKeyFile: key, PeerCAFile: cert},
-		"https needs":            {InitialCluster: must(member.ParseCluster("default=https://127.0.0.1:1,b=https://127.0.0.1:2"))},
+		"set only Join":    {Join: []string{"http://127.0.0.1:1"}, Existing: true},
+		"URLs is required": {PeerCertFile: cert, PeerKeyFile: key, PeerCAFile: cert},
+		"https needs":      {InitialCluster: must(member.ParseCluster("default=https://127.0.0.1:1,b=https://127.0.0.1:2"))},
 	} {
 		cfg.DataDir = t.TempDir()
 		if _, err := member.Open(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), want) {

@@ -90,14 +90,21 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	if err := m.cfg.fill(); err != nil {
 		return nil, errors.Join(err, closeAll(cfg.PeerListeners))
 	}
-	if err := m.cfg.listen(ctx); err != nil {
+	hasURLs := len(cfg.AdvertisePeerURLs) > 0 || slices.ContainsFunc(cfg.InitialCluster, m.cfg.isSelf)
+	if err := m.cfg.connect(ctx, hasURLs); err != nil {
 		return nil, errors.Join(fmt.Errorf("open member %s: %w", m.cfg.Name, err), closeAll(m.cfg.PeerListeners))
 	}
 	m.transport = m.cfg.newTransport()
 	// Serve peers before the node is open. Members that start together query each other, and
 	// should get an immediate error instead of waiting for a timeout.
 	m.servePeers()
-	if err := m.open(ctx); err != nil {
+	err := m.open(ctx)
+	if err == nil {
+		if err = cmp.Or(m.checkJoined(ctx), m.listenAtStoredURLs(ctx)); err != nil {
+			err = errors.Join(err, m.node.Close(context.WithoutCancel(ctx)))
+		}
+	}
+	if err != nil {
 		_ = m.peers.Close() // closes the listeners
 		m.tasks.Wait()
 		return nil, fmt.Errorf("open member %s: %w", m.cfg.Name, err)
@@ -382,6 +389,9 @@ func (m *Member) Members() []kv.Member {
 func (m *Member) AddMember(ctx context.Context, peerURLs []string) (kv.Member, error) {
 	if err := checkURLs(peerURLs); err != nil {
 		return kv.Member{}, err
+	}
+	if len(m.cfg.PeerListeners) == 0 {
+		return kv.Member{}, errors.New("add member: no peer can reach this member: open it with Config.PeerCertFile or PeerListeners")
 	}
 	ctx, cancel := m.withTimeout(ctx)
 	defer cancel()

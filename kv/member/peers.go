@@ -45,6 +45,10 @@ func (m *Member) servePeers() {
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(m.cfg.Logger.Handler(), slog.LevelDebug),
 	}
+	m.acceptPeers()
+}
+
+func (m *Member) acceptPeers() {
 	for _, l := range m.cfg.PeerListeners {
 		m.tasks.Go(func() {
 			if err := m.peers.Serve(l); !errors.Is(err, http.ErrServerClosed) {
