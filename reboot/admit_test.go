@@ -77,6 +77,34 @@ func TestAMachineWaitsForItsOwnCheckWithEachStrategy(t *testing.T) {
 	}
 }
 
+func TestAStuckMachineSaysWhy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memory.New()
+		defer store.Close()
+		semaphore, _ := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store, HaltOnFailure: true})
+		cfg := reboot.CoordinatorConfig{Semaphore: semaphore, Holder: "a", Source: demoMachine{}, Rebooter: rebootBy(func() {})}
+		want := func(text string) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			c, err := reboot.NewCoordinator(cfg)
+			if err == nil {
+				err = c.Run(ctx)
+			}
+			if !strings.Contains(err.Error(), text) {
+				t.Errorf("got %v, want an error with %q", err, text)
+			}
+		}
+		if err := semaphore.Lock(t.Context(), "b"); err != nil {
+			t.Fatal(err)
+		}
+		want("semaphore is at 0")
+		cfg.Admit = func(context.Context) error { return errNoSpare }
+		want("not admitted: no spare")
+		cfg.ReleaseUnhealthy = true
+		want("contradicts HaltOnFailure")
+	})
+}
+
 type rebootBy func()
 
 func (f rebootBy) Reboot(context.Context) error { f(); return nil }

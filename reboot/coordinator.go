@@ -45,7 +45,7 @@ type CoordinatorConfig struct {
 	Semaphore *Semaphore
 	Source    UpdateSource
 	Rebooter  Rebooter
-	// Holder is the name of this machine in the semaphore, usually the machine id.
+	// Holder is the name of this machine in the semaphore, usually the machine id. Each machine needs its own.
 	Holder string
 	// Strategy is StrategyLock by default.
 	Strategy Strategy
@@ -73,15 +73,14 @@ type CoordinatorConfig struct {
 	// RebootUndrained reboots even if Drain fails. Default: the reboot is cancelled.
 	RebootUndrained bool
 
-	// Ready returns nil if the machine works after a reboot. It may wait, and Run retries it after an
+	// Ready returns nil if the machine works after a reboot that had a slot. It may wait, and Run retries it after an
 	// error. Until then the machine keeps its slot. Default: the machine is always ready.
 	Ready func(context.Context) error
 	// ReadyTimeout is the time for Undrain, Ready and Workload.Verify after which the machine is
 	// unhealthy. Default: 10 minutes.
 	ReadyTimeout time.Duration
-	// ReleaseUnhealthy releases the slot of an unhealthy machine. Default: the machine renews its
-	// slot until it is ready, so that a bad update stops at the first machine. With
-	// SemaphoreConfig.HaltOnFailure it also halts all reboots.
+	// ReleaseUnhealthy releases the slot of an unhealthy machine, and must not be set with SemaphoreConfig.HaltOnFailure.
+	// Default: the machine renews its slot until it is ready, so that a bad update stops at the first machine.
 	ReleaseUnhealthy bool
 
 	// Notify is called with each new Phase, on the goroutine of Run. Default: no calls.
@@ -130,6 +129,7 @@ type Coordinator struct {
 	// Owned by the goroutine of Run.
 	locking bool      // this reboot needs a slot
 	closes  time.Time // end of the current window
+	reason  error     // why the current phase has not ended; may be nil
 }
 
 // NewCoordinator returns a Coordinator. It does nothing until Run is called.
@@ -142,6 +142,8 @@ func NewCoordinator(cfg CoordinatorConfig) (*Coordinator, error) {
 		return nil, errors.New("reboot coordinator: Semaphore is missing")
 	case cfg.Clustered == nil && cfg.Strategy == StrategyBestEffort:
 		return nil, errors.New("reboot coordinator: Clustered is missing")
+	case cfg.ReleaseUnhealthy && cfg.Semaphore != nil && cfg.Semaphore.haltOnFailure:
+		return nil, errors.New("reboot coordinator: ReleaseUnhealthy contradicts HaltOnFailure of the semaphore")
 	case cfg.Source == nil:
 		return nil, errors.New("reboot coordinator: Source is missing")
 	case cfg.Rebooter == nil:
@@ -181,6 +183,10 @@ func (c *Coordinator) Run(ctx context.Context) (err error) {
 			c.cfg.Notify(phase)
 		}
 		last = phase
+		c.reason = nil
+	}
+	if errors.Is(err, ctx.Err()) && c.reason != nil {
+		return wait.GiveUp(ctx, c.reason)
 	}
 	return err
 }
@@ -321,6 +327,7 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 		return PhaseDraining, ctx.Err()
 	}
 	if err := c.cfg.Semaphore.lockWait(window, c.cfg.Holder, friend.Of(c.cfg.Semaphore).Take); err != nil || c.windowClosed() {
+		c.reason = err
 		return c.undo(ctx, c.release), ctx.Err() // also after an error: the last write may have succeeded
 	}
 	err := c.admit(window)
@@ -476,6 +483,7 @@ func (c *Coordinator) retry(ctx context.Context, failure string, step func(conte
 			if !errors.Is(err, ctx.Err()) { // a step that waits gives its reason at the end
 				logged = err.Error()
 			}
+			c.reason = fmt.Errorf("%s: %s", failure, cmp.Or(logged, err.Error()))
 			return fmt.Errorf("%s: %w", cmp.Or(logged, failure), ctx.Err())
 		}
 	}

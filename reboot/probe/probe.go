@@ -11,6 +11,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os/exec"
@@ -36,6 +37,9 @@ type Poll struct {
 
 // WaitNeedReboot implements reboot.UpdateSource. Each check may take a minute.
 func (p Poll) WaitNeedReboot(ctx context.Context) error {
+	if len(p.Checks) == 0 {
+		return errors.New("probe: Poll has no checks")
+	}
 	succeeds := func(check Func) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
