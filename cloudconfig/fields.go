@@ -96,8 +96,8 @@ func coreosFields(c *CoreOS) []field {
 func userFields(u *User) []field {
 	return []field{
 		{key: "name", to: text(&u.Name), check: checkUserName},
-		{key: "passwd", to: text(&u.PasswordHash), check: checkHash},
-		{key: "hashed_passwd", to: text(&u.PasswordHash), check: checkHash, alias: true},
+		{key: "passwd", to: text(&u.PasswordHash), check: checkHash, doubt: doubtHash},
+		{key: "hashed_passwd", to: text(&u.PasswordHash), check: checkHash, doubt: doubtHash, alias: true},
 		{key: "plain_text_passwd", to: text(&u.PasswordText)},
 		{key: "gecos", to: text(&u.GECOS)},
 		{key: "homedir", to: text(&u.HomeDir)},
@@ -121,7 +121,7 @@ func userFields(u *User) []field {
 
 func unitFields(u *Unit) []field {
 	return []field{
-		{key: "name", to: text(&u.Name), check: checkUnitName},
+		{key: "name", to: text(&u.Name), check: checkUnitName, doubt: doubtUnitName},
 		{key: "runtime", to: flag(&u.Runtime)},
 		{key: "mask", to: flag(&u.Mask)},
 		{key: "enable", to: flag(&u.Enable)},
@@ -129,7 +129,7 @@ func unitFields(u *Unit) []field {
 		{key: "content", to: text(&u.Content)},
 		{key: "drop_ins", to: structs(&u.DropIns, func(i *DropIn) []field {
 			return []field{
-				{key: "name", to: text(&i.Name), check: checkFileName},
+				{key: "name", to: text(&i.Name), check: checkFileName, doubt: doubtDropInName},
 				{key: "content", to: text(&i.Content)},
 			}
 		})},
@@ -461,16 +461,6 @@ func checkNumber(text string) error {
 
 // checkOneLine returns an error for a value with line breaks. Such a value could set other
 // variables in a file with one assignment per line.
-// hostnameLetters also has the signs of variables and placeholders, which are replaced later.
-var hostnameLetters = regexp.MustCompile(`^[\w.$<>-]+$`)
-
-func doubtHostname(text string) string {
-	if hostnameLetters.MatchString(text) {
-		return ""
-	}
-	return "the machine will get another name, because a host name has only letters, digits, dots and hyphens"
-}
-
 func checkOneLine(text string) error {
 	if strings.ContainsAny(text, "\r\n\x00") {
 		return errors.New("the value must be one line")
@@ -629,14 +619,6 @@ func (d *decoder) decodeContent(content, encoding string) (string, error) {
 func checkPermissions(text string) error {
 	_, err := parsePermissions(text)
 	return err
-}
-
-func doubtPermissions(text string) string {
-	if len(strings.TrimLeft(text, "0o")) <= 3 {
-		return ""
-	}
-	mode, _ := parsePermissions(text) // the text matches validPermissions
-	return fmt.Sprintf("the file gets the mode %04o, without set-uid, set-gid and sticky bits: run chmod in a unit or in runcmd", mode)
 }
 
 // parsePermissions parses octal permission bits. Like coreos-cloudinit 1.x, it drops the

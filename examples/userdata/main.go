@@ -24,6 +24,9 @@ func check(name string, text []byte) bool {
 	report := cloudconfig.Validate(text)
 	for _, e := range report {
 		fmt.Printf("%s:%d: %s: %s\n", name, e.Line, e.Severity, e.Message)
+		if e.Hint != "" {
+			fmt.Println("  " + e.Hint)
+		}
 	}
 	return len(report) == 0
 }

@@ -22,6 +22,7 @@ func Example() {
 	//       enable: true
 	//       command: start
 	// old.yaml:2: warning: unrecognized key "host_name"
+	//   did you mean "hostname"?
 	// old.yaml:5: warning: write_files[0].permissions: the file gets the mode 0755, without set-uid, set-gid and sticky bits: run chmod in a unit or in runcmd
 	// false
 }
