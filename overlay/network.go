@@ -203,7 +203,7 @@ func (n *Network) Status() Status {
 //     cannot be written.
 //
 // When Run returns, the lease, the routes and the subnet file remain, so that traffic
-// continues during a restart.
+// continues during a restart. Its error matches that of ctx, and is nil after [ErrLeave].
 func (n *Network) Run(ctx context.Context) error {
 	if n.cfg.Notify != nil {
 		n.cfg.Notify(n.Status())

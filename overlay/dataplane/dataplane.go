@@ -80,7 +80,7 @@ func (c Config) Backend(network overlay.NetworkConfig) (overlay.Backend, error) 
 	return &withRules{Backend: backend, cfg: c, network: network, watcher: kernel.NewWatcher()}, nil
 }
 
-// ErrRunning means that a network is running on this host. Retry after it has stopped.
+// ErrRunning is the error of [RemoveAll] while a network is running on this host. Retry after it has stopped.
 var ErrRunning = kernel.ErrRunning
 
 // RemoveAll removes the devices, routes and firewall rules of all networks from this host, or fails with

@@ -145,7 +145,14 @@ func choose(all []candidate, o Options) (candidate, error) {
 			return i, nil
 		}
 	}
-	return byDefaultRoute(all)
+	i, err := byDefaultRoute(all)
+	switch {
+	case errors.Is(err, ErrNoDefaultRoute) && o.PublicIP.IsValid():
+		err = fmt.Errorf("%w, and no interface has the public IP %s", err, o.PublicIP)
+	case errors.Is(err, ErrNoDefaultRoute):
+		err = fmt.Errorf("%w: name an interface, or set the public IP to its address", err)
+	}
+	return i, err
 }
 
 func byRoute(all []candidate, to netip.Addr) (candidate, error) {
