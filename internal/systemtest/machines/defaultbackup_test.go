@@ -109,7 +109,9 @@ $ `+toRepository+` && fleetctl volume list --fields=volume,backup
 $ xargs </var/lib/ledger/starts && strake status
 ^m1$
 # A file that keeps changing fails the commands.
-$ systemd-run --unit=load sh -c 'while sleep 0.5; do echo torn >>/mnt/media/film; done' && ! fleetctl backup && ! strake status
+$ systemd-run --unit=load sh -c 'while sleep 0.05; do echo torn >>/mnt/media/film; done'
+$ eventually grep -q torn /mnt/media/film
+$ ! fleetctl backup && ! strake status
 ^volume /mnt/media: on m1: the files have changed while they were read
 ^Problem: the backup of volume /mnt/media cannot be made whole
 $ systemctl stop load && podman exec player sh -c 'echo two >/rows/row' && fleetctl volume restore rows && `+read+`

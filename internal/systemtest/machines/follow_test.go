@@ -19,8 +19,11 @@ $ eventually strake status
 $ strake recovery-key >/root/key && strake backup --to /mnt/backup/restic && strake backup --now && strake status
 ^shop +yes .* \d+[sm] old, current$
 $ fleetctl drain m2 && strake status
-^shop +yes +- +no
-^  shop: volume \S+ could not leave m3: m2 takes no units
+# Only data goes to a drained machine, as the last resort.
+^shop +yes +- +yes, loses last writes
+^  shop: m2 would go on with its copy
+^wiki +yes +\*:8080 +no
+^  wiki: wiki.container would find no place without m3: m1 is cordoned; m2 is draining$
 $ fleetctl uncordon m2
 $ eventually grep ' m3 .*: tick 9$' lines
 $ eventually strake status

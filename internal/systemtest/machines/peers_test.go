@@ -83,27 +83,29 @@ func TestABrokenTransferLeavesNothingBehind(t *testing.T) {
 	s.unpack("peers.txtar")
 	const (
 		layers    = "ls /var/lib/containers/storage/overlay /var/tmp | grep -v systemd-private"
+		largeFile = "/var/lib/containers/storage/overlay/*/diff/random" // the sender reads it first, and then tries podman save
 		unchanged = noLeftovers + " && " + layers + " | diff - layers && podman inspect --format '{{.Id}}' app | diff - container"
 	)
 	transcript(t, m1, `
 $ podman tag localhost/web localhost/app && `+loadApp+` && fleetctl apply app && ./make.sh v2 30
-$ install cutting-podman /usr/local/bin/podman && touch cut`)
+$ podman save --quiet --output app.tar localhost/app && head -c 5M /dev/zero >short
+$ install cutting-podman /usr/local/bin/podman && touch cut && mount --bind short `+largeFile)
 	run(t, m2, "cd /root && "+layers+" >layers && podman inspect --format '{{.Id}}' app >container")
 
 	t.Log("the stream ends early")
 	transcript(t, m1, `
-$ /usr/bin/`+loadApp+` && ! fleetctl apply app
+$ fleetctl image load <app.tar && ! fleetctl apply app
 ^WARNING: localhost/app:latest: no second machine has it: on m2: .*unexpected EOF
 rollout of app.container failed: .*the image app:latest \(\w{12}\) is not on this machine`)
 	transcript(t, m2, "\n$ "+unchanged)
 
 	t.Log("the receiver is killed")
-	run(t, m1, "cd /root && touch hang && systemd-run --quiet sh -c '/usr/bin/"+loadApp+"'")
+	run(t, m1, "cd /root && touch hang && systemd-run --quiet sh -c 'fleetctl image load </root/app.tar'")
 	transcript(t, m2, `
 $ eventually ! `+noLeftovers+`
 $ systemctl kill --signal=KILL --kill-whom=main strake
 $ eventually fleetctl list-machines && `+unchanged)
-	transcript(t, m1, "\n$ rm hang cut\n$ eventually "+noLeftovers+" && strake status")
+	transcript(t, m1, "\n$ rm hang cut && umount "+largeFile+"\n$ eventually "+noLeftovers+" && strake status")
 
 	t.Log("the disk is too small")
 	run(t, m2, "mkdir -p /var/lib/containers/storage/strake-tmp && mount -t tmpfs -o size=270M none /var/lib/containers/storage/strake-tmp")

@@ -119,7 +119,7 @@ $ fleetctl apply -n shop && fleetctl application list --no-legend
 ^shop\s.*db.container,plain.service$
 $ fleetctl volume restore rows --to /root/kept --kept $(fleetctl volume list | awk '/former data/ {print $1}') && xargs <kept/rows/rows
 ^one two kept$
-$ ! `+withGrant+`operate backup && `+withGrant+`admin backup && fleetctl events
+$ ! `+withGrant+`operate backup && `+withGrant+`admin backup --test && fleetctl events
 # The test of the backup also compares the copy with the live data.
 ^this needs the role admin, and grant operate has the role operate$
 its restore is tested
