@@ -35,7 +35,8 @@ $ eventually strake status
 $ eventually grep ': tick 9$' lines | awk '{print $4}' | xargs
 ^m2 m3 m2$
 $ eventually ! strake status
-^shop +yes +- +no
+^shop +yes +- +by command
+^wiki +yes +\*:8080 +no
 ^  shop, wiki: without m2, the store would lose its quorum`)
 	s.powerOn(2)
 
