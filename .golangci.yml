@@ -87,7 +87,7 @@ linters:
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:
           list-mode: lax
-          files: ["${base-path}/schedule/**", "!${base-path}/schedule/{deploy,fleet,node}/**", "!$test"]
+          files: ["${base-path}/schedule/**", "!${base-path}/schedule/{clustertest,deploy,fleet,node}/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: schedule imports only the packages kv and unit}]
         deploy:
@@ -95,6 +95,11 @@ linters:
           files: ["${base-path}/schedule/{deploy,fleet}/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: deploy and fleet import only the folders schedule and unit, and the package kv}]
+        clustertest:
+          list-mode: lax
+          files: ["${base-path}/schedule/clustertest/**"]
+          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv/memory$, github.com/strakeproject/strake/unit/memory$]
+          deny: [{pkg: github.com/strakeproject/strake, desc: "clustertest imports only the folder schedule, and the store and the Runner in memory"}]
         node:
           list-mode: lax
           files: ["${base-path}/schedule/**", "!${base-path}/schedule/node/**"]
