@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/node/install"
@@ -75,7 +76,7 @@ func (d daemon) Describe(r *node.Report) {
 	r.Version = build.Version()
 	for part, err := range d.failures {
 		if err != nil {
-			r.Failures[part] = err.Error()
+			r.Failures[part] = flagtext.Of(err)
 		}
 	}
 }

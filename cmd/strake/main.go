@@ -35,6 +35,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/cmd/internal/updateclient"
+	"github.com/strakeproject/strake/internal/flagtext"
 )
 
 // cli has the commands. The help keeps their order, so the daily ones come first.
@@ -118,7 +119,7 @@ func run(args []string) int {
 		err = command.Run()
 	}
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "strake: %s\n", terminal.Text(err.Error()))
+		fmt.Fprintf(os.Stderr, "strake: %s\n", terminal.Text(flagtext.Of(err)))
 		return 1
 	}
 	return 0

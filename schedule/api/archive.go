@@ -94,7 +94,7 @@ func archiveFailure(name string, err error) *Error {
 	if e, isPassedOn := errors.AsType[*Error](err); isPassedOn {
 		return e
 	}
-	return &Error{Code: http.StatusConflict, Message: fmt.Sprintf("volume %s: %v", name, err)}
+	return failureOf(http.StatusConflict, fmt.Errorf("volume %s: %w", name, err))
 }
 
 const noArchives = "this server cannot export or import volumes"

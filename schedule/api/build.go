@@ -16,6 +16,7 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/unit"
 )
@@ -132,12 +133,12 @@ func (s *Server) build(w http.ResponseWriter, r *http.Request, _ string) error {
 	if err != nil {
 		refusal, isPassedOn := errors.AsType[*Error](err)
 		if !isPassedOn {
-			refusal = failure(http.StatusConflict, err.Error())
+			refusal = failureOf(http.StatusConflict, err)
 		}
 		if !out.hasBegun {
 			return refusal
 		}
-		last = buildFrame{Error: cmp.Or(refusal.Message, refusal.Error())}
+		last = buildFrame{Error: cmp.Or(refusal.Message, flagtext.Of(refusal))}
 	}
 	_ = out.send(last) // an error means that the client has disconnected
 	return nil

@@ -63,8 +63,8 @@ type ClientConfig struct {
 }
 
 // Client is a client of the API. It is safe for concurrent use. If the server responds with
-// an error, errors.As finds an [*Error]. After any other error of a write, the server may
-// or may not have changed the cluster.
+// an error, errors.As finds an [*Error]. See also [ErrNotFound] and [ErrConflict]. After any other error of a write,
+// the server may or may not have changed the cluster. A retry is safe if the error matches [ErrUnavailable].
 type Client struct {
 	servers endpoints
 	http    *http.Client
@@ -388,7 +388,7 @@ func (c *Client) do(ctx context.Context, method, path string, query url.Values, 
 		return nil
 	}
 	if err := json.NewDecoder(resp.Body).Decode(out); err != nil {
-		return fmt.Errorf("%s %s: invalid response: %w", method, path, err)
+		return markUnavailable(method, path, fmt.Errorf("%s %s: invalid response: %w", method, path, err))
 	}
 	return nil
 }
@@ -453,7 +453,7 @@ func decodeError(resp *http.Response) *Error {
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, MaxBodyBytes)) // if this fails, the status code is still known
 	var body errorBody
 	if json.Unmarshal(data, &body) == nil && body.Error.Code != 0 {
-		return &body.Error
+		return body.decode()
 	}
 	text := strings.ToValidUTF8(string(data[:min(len(data), maxErrorText)]), "")
 	return &Error{Code: resp.StatusCode, Message: strings.Join(strings.Fields(text), " ")}

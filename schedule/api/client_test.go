@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
@@ -177,7 +178,7 @@ func TestServerFailuresReadAsFleetsClientGivesThem(t *testing.T) {
 		}
 		defer c.Close()
 		_, err = c.Units(t.Context())
-		if got, want := fmt.Sprint(err), "googleapi: Error 503: fleet server unable to communicate with etcd"; got != want {
+		if got, want := flagtext.Of(err), "googleapi: Error 503: fleet server unable to communicate with etcd"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})
@@ -235,7 +236,7 @@ func TestClientReportsTheTextOfAnErrorThatIsNotJSON(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if _, err := c.Units(t.Context()); fmt.Sprint(err) != want {
+		if _, err := c.Units(t.Context()); flagtext.Of(err) != want {
 			t.Errorf("body %q: got error %v, want %s", body, err, want)
 		}
 	}

@@ -5,12 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 const (
@@ -103,13 +106,39 @@ func (c *Client) probe(ctx context.Context, base string) error {
 	return resp.Body.Close()
 }
 
-// request sends a request. If the status of the response is an error, it returns an [*Error]. If the server
-// fails, another one gets the request, unless the first may have acted on it.
+// request sends a request. If the status of the response is an error, it returns an [*Error].
 func (c *Client) request(ctx context.Context, method, path string, query url.Values, in any) (*http.Response, error) {
 	base, err := c.base(ctx)
 	if err != nil {
-		return nil, err
+		return nil, retry.MarkIfSafe(err, true) // only probes were sent
 	}
+	resp, err := c.requestWithFailover(ctx, base, method, path, query, in)
+	return resp, markUnavailable(method, path, err)
+}
+
+// markUnavailable makes the error of a request match ErrUnavailable, if a retry can help and does no harm.
+func markUnavailable(method, path string, err error) error {
+	if _, isResponse := errors.AsType[*Error](err); !isResponse {
+		return retry.MarkIfSafe(err, isIdempotent(method, path))
+	}
+	if isServerFault(err) && isIdempotent(method, path) {
+		return errkind.Unavailable(err)
+	}
+	return err
+}
+
+// isIdempotent reports whether a request only reads, gets an image onto a machine, or asks for a backup.
+func isIdempotent(method, path string) bool {
+	if method == http.MethodPost {
+		return idempotentPost.MatchString(path)
+	}
+	return method == http.MethodGet
+}
+
+var idempotentPost = regexp.MustCompile(`^(backup|sizes|secrets/[^/]+/check|units/[^/]+/(check|images|volumes))$`)
+
+// requestWithFailover tries another server if the first one fails, unless the first may have acted on the request.
+func (c *Client) requestWithFailover(ctx context.Context, base, method, path string, query url.Values, in any) (*http.Response, error) {
 	resp, err := c.requestAt(ctx, base, method, path, query, in)
 	if len(c.servers.bases) == 1 || !isServerFault(err) {
 		return resp, err
@@ -139,7 +168,5 @@ func canRepeat(method string, in any, err error) bool {
 	case tarBody, duplexBody:
 		return false
 	}
-	failed, isNetwork := errors.AsType[*net.OpError](err)
-	isUnsent := isNetwork && failed.Op == "dial"
-	return isUnsent || method == http.MethodGet
+	return retry.IsUnsent(err) || method == http.MethodGet
 }

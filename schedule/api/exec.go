@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -182,7 +183,7 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 	}
 	machine := cmp.Or(r.URL.Query().Get("machineID"), u.Machine)
 	if machine == "" && u.Global() {
-		return failure(http.StatusConflict, "the unit is global: add --machine")
+		return failureOf(http.StatusConflict, flagtext.Errorf("the unit is global: {name a machine|add --machine}"))
 	} else if machine == "" {
 		return failure(http.StatusConflict, "the unit is on no machine, see: fleetctl status --cluster")
 	}
@@ -227,7 +228,7 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 	if relayed, ok := errors.AsType[*Error](err); ok && relayed.Message != "" {
 		last = execFrame{Error: relayed.Message}
 	} else if err != nil {
-		last = execFrame{Error: cmp.Or(context.Cause(ctx), err).Error()}
+		last = execFrame{Error: flagtext.Of(cmp.Or(context.Cause(ctx), err))}
 	}
 	if errors.Join(stdin.Close(), out.send(last)) == nil {
 		<-ctx.Done() // the client hangs up first. If a write of its input failed, it would lose the last frames.

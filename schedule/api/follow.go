@@ -15,7 +15,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 // This file has the stream of GET /status?follow=true. Each line is a whole Status. An empty line says that
@@ -60,8 +62,8 @@ func (c *Client) FollowStatus(ctx context.Context) iter.Seq2[Status, error] {
 // WaitForStatus waits until the status meets a condition. It calls done with each status of FollowStatus, and
 // again while time passes. A status may lag, so a new read with a quorum must confirm the result.
 //
-// It returns the cause of ctx if that ends. It returns the last error if the server refuses the request, or has
-// given no status for maxOutage. Zero means no limit.
+// If ctx ends, the error matches its cause, and names an outage that lasts. It returns the last error if the server
+// refuses the request, or has given no status for maxOutage. Zero means no limit.
 func (c *Client) WaitForStatus(ctx context.Context, maxOutage time.Duration, done func(Status) bool) error {
 	inbox := c.status.join(ctx)
 	defer func() { c.status.leave(inbox) }()
@@ -70,7 +72,10 @@ func (c *Client) WaitForStatus(ctx context.Context, maxOutage time.Duration, don
 	for isFresh, answered := true, time.Now(); ; {
 		select {
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			if last.err == nil {
+				return context.Cause(ctx)
+			}
+			return errkind.WithLastCause(ctx, context.Cause(ctx), last.err.Error())
 		case last = <-inbox:
 		case <-again:
 		}
@@ -118,7 +123,7 @@ func (c *Client) receiveStatus(ctx context.Context, publish func(Status)) error 
 	for lines := bufio.NewReader(resp.Body); ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
-			return fmt.Errorf("the stream of the status has ended: %w", err)
+			return retry.MarkIfSafe(fmt.Errorf("the stream of the status has ended: %w", err), true)
 		}
 		silence.Reset(limit)
 		if len(line) == 1 {

@@ -285,7 +285,7 @@ func TestAFollowerLearnsOfAnOutageAndGoesOn(t *testing.T) {
 
 		r.noQuorum.Store(true)
 		r.expect(next, "error", 7*time.Second)
-		r.expect(next, "Error 503", 6*time.Second)
+		r.expect(next, "HTTP status 503", 6*time.Second)
 		r.create("a.service", "")
 		r.noQuorum.Store(false)
 		r.expect(next, "1 units", 6*time.Second)
@@ -312,7 +312,7 @@ func TestARefusalEndsTheStream(t *testing.T) {
 		got = append(got, err)
 	}
 	got = append(got, c.WaitForStatus(t.Context(), 0, func(api.Status) bool { return true }))
-	if len(got) != 2 || strings.Count(fmt.Sprint(got), "Error 401") != 2 {
+	if len(got) != 2 || strings.Count(fmt.Sprint(got), "HTTP status 401") != 2 {
 		t.Errorf("got %v, want one refusal for each call", got)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/record"
@@ -102,7 +103,7 @@ func sendJournal(ctx context.Context, w http.ResponseWriter, entries iter.Seq2[u
 	for entry, err := range opts.Filter(entries) {
 		line := journalLine{Time: entry.Time, Unit: entry.Unit, Identifier: entry.Identifier, PID: entry.PID, Message: entry.Message}
 		if err != nil {
-			line = journalLine{Error: err.Error(), NotLoaded: errors.Is(err, unit.ErrNotLoaded)}
+			line = journalLine{Error: flagtext.Of(err), NotLoaded: errors.Is(err, unit.ErrNotLoaded)}
 		}
 		if enc.Encode(line) != nil || err != nil {
 			return

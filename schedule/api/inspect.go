@@ -138,5 +138,5 @@ func machineFailure(err error) error {
 	case err == nil, isPassedOn, recordstore.IsOutage(err):
 		return err
 	}
-	return failure(http.StatusBadGateway, err.Error())
+	return failureOf(http.StatusBadGateway, err)
 }

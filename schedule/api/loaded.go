@@ -101,7 +101,7 @@ func (s *Server) loadImages(w http.ResponseWriter, r *http.Request, _ string) er
 	archive := importReader{r.Body, http.NewResponseController(w)}
 	results, err := s.cfg.Loader.LoadImages(r.Context(), archive, LoadImageOptions{Add: r.URL.Query().Get("add") == "true"})
 	if _, isPassedOn := errors.AsType[*Error](err); err != nil && !isPassedOn && !recordstore.IsOutage(err) {
-		return failure(http.StatusConflict, err.Error())
+		return failureOf(http.StatusConflict, err)
 	}
 	for _, result := range results {
 		_ = s.record(r, nil, "", fmt.Sprintf("loaded the image %s (%.12s)", result.Name, result.Image.ID))

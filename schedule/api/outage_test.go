@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/memory"
@@ -92,7 +93,7 @@ func TestTheReasonOfAnOutageIsSentOnlyIfExposed(t *testing.T) {
 		c := connect(t, recordstore.New(store, recordstore.Config{}), api.ServerConfig{ExposeErrors: expose})
 		store.Close()
 		_, err := c.Units(t.Context())
-		reason, ok := strings.CutPrefix(fmt.Sprint(err), "googleapi: Error 503: fleet server unable to communicate with etcd")
+		reason, ok := strings.CutPrefix(flagtext.Of(err), "googleapi: Error 503: fleet server unable to communicate with etcd")
 		if !ok || (reason != "") != expose {
 			t.Errorf("exposed: %v: got error %v, want status 503 with a reason only if exposed", expose, err)
 		}

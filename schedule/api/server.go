@@ -152,7 +152,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Server", "fleetd/"+s.cfg.Version)
 	if err := s.serve(w, r); err != nil {
 		e := s.errorOf(err)
-		_ = sendJSON(w, e.Code, errorBody{*e}) // it can be encoded
+		_ = sendJSON(w, e.Code, e.body()) // it can be encoded
 	}
 }
 
@@ -360,8 +360,6 @@ func sendResult(w http.ResponseWriter, code int, err error) error {
 	return err
 }
 
-func failure(code int, message string) *Error { return &Error{Code: code, Message: message} }
-
 // errorOf returns the response for the error of a handler. It logs internal errors.
 func (s *Server) errorOf(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
@@ -369,7 +367,7 @@ func (s *Server) errorOf(err error) *Error {
 	}
 	switch invalid, isInvalid := errors.AsType[*record.InvalidError](err); {
 	case isInvalid:
-		return failure(http.StatusBadRequest, invalid.Error())
+		return badRequest(invalid)
 	case errors.Is(err, recordstore.ErrUnitNotFound):
 		return failure(http.StatusNotFound, recordstore.ErrUnitNotFound.Error())
 	case errors.Is(err, record.ErrMachineNotFound):

@@ -4,13 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -352,45 +350,4 @@ type journalLine struct {
 	Error string `json:"error,omitempty"`
 	// NotLoaded is true if the error is unit.ErrNotLoaded.
 	NotLoaded bool `json:"notLoaded,omitempty"`
-}
-
-// Error is an error response of the server.
-type Error struct {
-	Code    int    `json:"code"`
-	Message string `json:"message"`
-	// Reason tells programs more than Code. It may be empty. See [Error.Is].
-	Reason string `json:"reason,omitempty"`
-}
-
-// ReasonMachineNotFound is the Error.Reason for a machine that is unknown, or is down.
-const ReasonMachineNotFound = "machine-not-found"
-
-// The reasons for record.ErrStaleRelease and record.ErrDowngrade.
-const reasonStaleRelease, reasonDowngrade = "stale-release", "downgrade"
-
-// Error returns the same text as the client of fleet 1.0.
-func (e *Error) Error() string {
-	if e.Message == "" {
-		return fmt.Sprintf("googleapi: got HTTP response code %d", e.Code)
-	}
-	return fmt.Sprintf("googleapi: Error %d: %s", e.Code, e.Message)
-}
-
-// Is makes an error with code 404 match record.ErrMachineNotFound if it is about a machine, and
-// registry.ErrUnitNotFound otherwise.
-func (e *Error) Is(target error) bool {
-	switch e.Reason {
-	case ReasonMachineNotFound:
-		return target == record.ErrMachineNotFound
-	case reasonStaleRelease:
-		return target == record.ErrStaleRelease
-	case reasonDowngrade:
-		return target == record.ErrDowngrade
-	}
-	return target == recordstore.ErrUnitNotFound && e.Code == http.StatusNotFound
-}
-
-// errorBody is the body of an error response.
-type errorBody struct {
-	Error Error `json:"error"`
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/bundle"
@@ -46,7 +47,7 @@ func NewDestroyPlan(ctx context.Context, client *api.Client, application string)
 }
 
 // ErrNoApplication means that the cluster has no application with a name.
-var ErrNoApplication = errors.New("does not exist")
+var ErrNoApplication = errkind.NotFound(errors.New("does not exist"))
 
 func (c cluster) unknownApplication(application record.ApplicationName) error {
 	return c.list().unknownApplication(string(application))
@@ -65,6 +66,9 @@ func (c cluster) applications() map[record.ApplicationName][]string {
 	return byName
 }
 
+// setName is a part of a format for flagtext.Errorf.
+const setName = "{set PlanOptions.Application to|add --name}"
+
 // claim sets the applications that the units of the folder must get. It refuses the units of other
 // applications, and the folders that these have left.
 func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err error) {
@@ -75,9 +79,9 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 	for _, u := range units {
 		present := c.applicationOf(u.Name)
 		if !id.same[present] && !o.TakeOver {
-			err = errors.Join(err, errors.New(u.warn("", "", fmt.Sprintf(
-				"the unit belongs to the application %s, and %s would replace it: rename the file; if both are one application, add --name %[1]s",
-				present, this)).String()))
+			err = errors.Join(err, u.warn("", "", "").errorf(
+				"the unit belongs to the application %s, and %s would replace it: rename the file; if both are one application, "+setName+" %[1]s",
+				present, this))
 			continue
 		}
 		if own := c.units[u.Name].OwnApplication; id.name != own && id.name != "" && (own == "" || o.Application != "" || !id.same[own]) {
@@ -93,8 +97,8 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 				p.Warnings = distinct.Append(p.Warnings, u.warn("Volume", v.source, text))
 				continue
 			}
-			err = errors.Join(err, errors.New(u.warn("Volume", v.source, fmt.Sprintf(
-				"%s, and this is %s: rename the file, or add Data=%s:NAME to [X-Fleet]; to continue with that data, add --name %s", text, this, v.source, v.Application)).String()))
+			err = errors.Join(err, u.warn("Volume", v.source, "").errorf(
+				"%s, and this is %s: rename the file, or add Data=%s:NAME to [X-Fleet]; to continue with that data, "+setName+" %s", text, this, v.source, v.Application))
 		}
 	}
 	return err

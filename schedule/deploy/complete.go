@@ -114,7 +114,7 @@ func (cp *completer) checkTaken() (refusals error) {
 			taken, hasAvoided := strings.CutSuffix(v.Name, composefile.OwnSuffix)
 			if hasAvoided && had(taken) && !had(v.Name) {
 				text := fmt.Sprintf("the service has data in %s, and a declared volume now has that name: give that volume another name, or mount it in this service in place of its unnamed volume", taken)
-				refusals = errors.Join(refusals, errors.New(u.warn("Image", "", text).String()))
+				refusals = errors.Join(refusals, u.warn("Image", "", text).asError())
 			}
 		}
 	}
@@ -215,7 +215,7 @@ func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOp
 		}
 	}
 	explain := func(name string, err error) error {
-		return errors.New(p.units[name].warn("Image", "", reasonOf(err)).String())
+		return p.units[name].warn("Image", "", "").prefix(requestError{err})
 	}
 	targets, err := askAll(changed, func(u unit.Unit) ([]string, error) {
 		targets, err := cp.prepare(ctx, u)

@@ -3,7 +3,6 @@ package deploy
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"regexp"
@@ -11,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/infolder"
 )
 
@@ -62,7 +62,7 @@ func (c cluster) checkSkipped(f Folder, id identity) ([]Warning, error) {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		isService := composefile.IsService(c.units[name].File.Values("Container", "Label"))
 		if isService && !f.has(name) && c.isFromSkipped(name, f, id) {
-			return nil, fmt.Errorf("%s is %w: add --compose, or --no-compose", name, ErrSkippedCompose)
+			return nil, flagtext.Errorf("%s is %w: {set Options.Compose of package appdir|add --compose, or --no-compose}", name, ErrSkippedCompose)
 		}
 	}
 	const text = "skipped, because the folder has unit files: add --compose to run both, or --no-compose"

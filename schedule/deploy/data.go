@@ -183,9 +183,9 @@ func (p *Plan) checkRenames(changed []record.Unit, left []string, remedy string)
 			old := p.before.units[name]
 			_, volume, isShared := strings.Cut(firstCommon(written(u), written(old)), " ")
 			if isShared && !p.exists[u.Name] && old.DesiredState == record.Launched && u.DesiredState == record.Launched && !strings.Contains(name, "@") {
-				err = errors.Join(err, errors.New(p.units[u.Name].warn("Image", "", fmt.Sprintf(
-					"%s and %s, which the folder no longer has, would both write %s: %s %[2]s first, or apply both in one folder",
-					u.Name, name, volume, remedy)).String()))
+				err = errors.Join(err, p.units[u.Name].warn("Image", "", "").errorf(
+					"%s and %s, which the folder no longer has, would both write %s: "+remedy+" %[2]s first, or apply both in one folder",
+					u.Name, name, volume))
 			}
 		}
 	}
@@ -229,9 +229,9 @@ func (c cluster) checkStrangers(m *mount, mounts []*mount) error {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		writes := slices.ContainsFunc(c.units[name].Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && v.Overlaps(m.name) })
 		if writes && !slices.Contains(c.pruned, name) && !slices.ContainsFunc(mounts, func(n *mount) bool { return n.unit.Name == name }) {
-			return errors.New(m.unit.warn("Volume", m.source, fmt.Sprintf(
+			return m.unit.warn("Volume", m.source, fmt.Sprintf(
 				"%s would be the data of %s, which is not in the folder: destroy that unit, or add Data=%[1]s:%[3]s to [X-Fleet] to share the data, or another name to keep it apart",
-				m.source, name, m.name)).String())
+				m.source, name, m.name)).asError()
 		}
 	}
 	return nil

@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -251,7 +250,7 @@ func (n networks) join(guest definition) (err error) {
 		return err
 	}
 	if err := d.admits(u.Unit, guest); err != nil {
-		return errors.New(u.warn("Network", guest.file, fmt.Sprintf("%s defines the network %s with %s: %v", d.unit, d.name, d.settings(), err)).String())
+		return u.warn("Network", guest.file, fmt.Sprintf("%s defines the network %s with %s: %v", d.unit, d.name, d.settings(), err)).asError()
 	}
 	return nil
 }
@@ -290,7 +289,7 @@ func (n networks) checkOwners(d definition) error {
 		case other.name != d.name || other.settings() == d.settings() || other.kind == ofGuest:
 		case other.isOwner() && d.isOwner() && isOfCompose:
 			const text = "the network %s has %s here, and %s in %s of %s: a name has one definition, so rename one network, or replace one definition by external: true"
-			return errors.New(Warning{File: d.file, Text: fmt.Sprintf(text, d.name, d.settings(), other.settings(), other.file, other.unit)}.String())
+			return Warning{File: d.file, Text: fmt.Sprintf(text, d.name, d.settings(), other.settings(), other.file, other.unit)}.asError()
 		case !other.isOwner() && d.kind == ofOwner:
 			const text = "%s has the network %s without its settings, and would create it so on another machine: apply its project again"
 			n.plan.Warnings = distinct.Append(n.plan.Warnings, Warning{File: d.file, Text: fmt.Sprintf(text, other.unit, d.name)})
@@ -325,7 +324,7 @@ func (n networks) checkChange(d definition) error {
 	if outside := slices.DeleteFunc(slices.Clone(running), func(name string) bool { return n.units[name] != nil }); len(outside) > 0 {
 		advice = "; then run fleetctl start " + strings.Join(outside, " ")
 	}
-	return errors.New(Warning{File: d.file, Text: fmt.Sprintf(text, d.name, before, d.settings(), strings.Join(running, " ")) + advice}.String())
+	return Warning{File: d.file, Text: fmt.Sprintf(text, d.name, before, d.settings(), strings.Join(running, " ")) + advice}.asError()
 }
 
 // followers does step 3. A service that the project no longer has follows, too.
@@ -351,7 +350,7 @@ func (n networks) followers() (all []Unit, _ error) {
 			err = d.admits(u.Unit, old)
 		}
 		if err != nil {
-			return nil, errors.New(Warning{File: d.file, Text: fmt.Sprintf("%s is on the network %s, and cannot follow it to %s: %v", u.Name, d.name, d.settings(), err)}.String())
+			return nil, Warning{File: d.file, Text: fmt.Sprintf("%s is on the network %s, and cannot follow it to %s: %v", u.Name, d.name, d.settings(), err)}.asError()
 		}
 		n.plan.Warnings = append(n.plan.Warnings, Warning{File: d.file, Text: fmt.Sprintf("%s is on the network %s, too, and gets its new definition", u.Name, d.name)})
 	}

@@ -74,7 +74,7 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 		switch {
 		case isExternal && !p.exists && p.doubt == "":
 			text := fmt.Sprintf("the external volume %s exists on no machine: create it with fleetctl volume import --new --machine MACHINE %[1]s, or remove external", v.Name)
-			refusals = errors.Join(refusals, errors.New(about(text).String()))
+			refusals = errors.Join(refusals, about(text).asError())
 		case isExternal:
 			c.Existing = distinct.Append(c.Existing, v.Name)
 			if !p.exists {

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -185,8 +186,8 @@ func (c cluster) checkStranger(f Folder, o PlanOptions, next []record.Unit) erro
 	for _, name := range c.pruned {
 		application := c.applicationOf(name)
 		if application != "" && !slices.ContainsFunc(byName[application], isContinued) {
-			const text = "the folder shares no unit with the application %s, and would replace all of it: if that is meant, add --name %[1]s; otherwise give the folder another name"
-			return fmt.Errorf(text, application)
+			const text = "the folder shares no unit with the application %s, and would replace all of it: if that is meant, " + setName + " %[1]s; otherwise give the folder another name"
+			return flagtext.Errorf(text, application)
 		}
 	}
 	return nil

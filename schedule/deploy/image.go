@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -61,10 +60,7 @@ func (p *puller) pull(ctx context.Context, old record.Unit, u unit.Unit) (_ *uni
 	key := fmt.Sprint(u.File.WithImages(nil).Hash(), uses)
 	if p.latest[key] == nil {
 		if p.latest[key], err = p.client.PullImages(ctx, old.Machine, u); err != nil {
-			if e, ok := errors.AsType[*api.Error](err); ok && e.Message != "" {
-				err = errors.New(e.Message)
-			}
-			return nil, nil, fmt.Errorf("%s: %w", u.Name, err)
+			return nil, nil, fmt.Errorf("%s: %w", u.Name, requestError{err})
 		}
 	}
 	if changed, err = p.newFor(ctx, old, p.latest[key]); changed == nil {

@@ -87,7 +87,7 @@ func checkSchedule(ctx context.Context, c *api.Client, u Unit) error {
 	if isHidden || slices.Equal(stored.Values("X-Fleet", "Schedule"), times) {
 		return nil
 	}
-	return errors.New(u.warn("Schedule", "", "Schedule needs a timer, which a single file does not get: apply the folder, or write a timer instead").String())
+	return u.warn("Schedule", "", "Schedule needs a timer, which a single file does not get: apply the folder, or write a timer instead").asError()
 }
 
 // prune is destroy for a plan. It first lets the jobs finish that it would cut short.

@@ -100,7 +100,7 @@ func ignoredOptions(s bundle.Source, owner string) (warnings []unit.Warning) {
 func checkAtMostOnce(s bundle.Source, owner string, isMain bool) error {
 	for i, o := range s.File.Options() {
 		if o.Name == "AtMostOnce" && (o.Section != "X-Fleet" || !isMain) {
-			return fmt.Errorf("%s: line %d: AtMostOnce= has no effect here: set it in [X-Fleet] of %s", s.Path, s.File.Line(i), owner)
+			return Warning{File: s.Path, Line: s.File.Line(i)}.errorf("AtMostOnce= has no effect here: set it in [X-Fleet] of %s", owner)
 		}
 	}
 	return nil
@@ -117,7 +117,7 @@ func checkVariables(s bundle.Source) error {
 			continue
 		}
 		if problem := problemOfVariables(strings.ReplaceAll(o.Value, "\\\n", " ")); problem != "" {
-			return fmt.Errorf("%s: line %d: Environment= in [%s] %s; systemd would skip it, and print it in the journal", s.Path, s.File.Line(i), o.Section, problem)
+			return Warning{File: s.Path, Line: s.File.Line(i)}.errorf("Environment= in [%s] %s; systemd would skip it, and print it in the journal", o.Section, problem)
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -93,7 +94,7 @@ func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired
 	before, err := forAll(names, true, func(name string) (api.Unit, error) {
 		switch u, err := c.Unit(ctx, name); {
 		case errors.Is(err, recordstore.ErrUnitNotFound):
-			return u, fmt.Errorf("unable to find unit %s", name)
+			return u, errkind.NotFound(fmt.Errorf("unable to find unit %s", name))
 		case err != nil:
 			return u, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)
 		case u.DesiredState != desired:

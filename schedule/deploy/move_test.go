@@ -41,6 +41,9 @@ func (w *world) deploy(text string) {
 // want matches a value with a regular expression.
 func (w *world) want(got any, pattern string) {
 	w.Helper()
+	if err, ok := got.(error); ok {
+		got = printed(w.T, err)
+	}
 	if !regexp.MustCompile("(?s)^(" + pattern + ")$").MatchString(fmt.Sprint(got)) {
 		w.Errorf("got %q, want a match of %q", fmt.Sprint(got), pattern)
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -86,7 +87,14 @@ type AmbiguousError struct {
 
 // Error lists the choices.
 func (e *AmbiguousError) Error() string {
-	return fmt.Sprintf("%s can mean %s: give one of these", e.Name, strings.Join(e.Choices, " or "))
+	return e.Unwrap().Error()
+}
+
+// Unwrap returns an error with the same text. It lets fleetctl name its flag for an application.
+func (e *AmbiguousError) Unwrap() error {
+	choices := strings.Join(e.Choices, " or ")
+	plain := strings.ReplaceAll(choices, "--application ", "the application ")
+	return flagtext.Errorf("%s can mean {%[2]s|%[3]s}: give one of these", e.Name, plain, choices)
 }
 
 func ambiguity(name string, meanings []Selection) error {
@@ -131,7 +139,7 @@ func (r *Resolver) Resolve(ctx context.Context, name string) (Selection, error) 
 // ResolveForChange is like Resolve, but refuses a name that has Others. It can also fail with [ErrWidePattern].
 func (r *Resolver) ResolveForChange(ctx context.Context, name string) (Selection, error) {
 	if r.options.Application == "" && isWidePattern(name) {
-		return Selection{}, fmt.Errorf("the pattern %s %w: add a part of the name, or --application", name, ErrWidePattern)
+		return Selection{}, flagtext.Errorf("the pattern %s %w: add a part of the name, or {set ResolverOptions.Application|--application}", name, ErrWidePattern)
 	}
 	s, err := r.Resolve(ctx, name)
 	if len(s.Others) > 0 {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -89,7 +90,7 @@ func describeSelection(s deploy.Selection, err error) string {
 		return "skip: " + missing.Suggestion
 	}
 	if err != nil {
-		return err.Error()
+		return flagtext.Of(err)
 	}
 	text := string(s.Kind)
 	for _, u := range s.Units {

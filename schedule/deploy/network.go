@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -46,10 +45,10 @@ func (c cluster) checkNetworks(source Unit, u record.Unit, folder []record.Unit)
 		}
 		const advice = "%s is the name of the container of %s, and Podman would also give it to the network %s, where it means %s: rename that container, and add NetworkAlias=%[1]s"
 		if name, network := leak(u, other); name != "" {
-			return nil, errors.New(source.warnAtName(name, fmt.Sprintf(advice, name, u.Name, network, other.Name)).String())
+			return nil, source.warnAtName(name, fmt.Sprintf(advice, name, u.Name, network, other.Name)).asError()
 		}
 		if name, network := leak(other, u); name != "" {
-			return nil, errors.New(source.warnAtName(name, fmt.Sprintf(advice, name, other.Name, network, u.Name)).String())
+			return nil, source.warnAtName(name, fmt.Sprintf(advice, name, other.Name, network, u.Name)).asError()
 		}
 		for _, pair := range [][2]record.Unit{{u, other}, {other, u}} {
 			for _, link := range pair[1].Profile.Shares {

@@ -148,8 +148,11 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 	return c, rollouts, status, level.CheckBase(status.Level)
 }
 
-// NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
-// or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
+// setPrune is a part of a format for flagtext.Errorf.
+const setPrune = "{set PlanOptions.Prune|add --prune}"
+
+// NewPlan compares a folder with the cluster. It fails with a [*unit.FileError] if a unit needs a secret that does not
+// exist, or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
 // the instances that were made from it. See also [ErrSkippedCompose].
 //
 // A unit with a new volume goes to the machine that has files under that name. NewPlan fails if several machines have
@@ -161,7 +164,8 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	return newPlan(ctx, client, f, o, nil)
 }
 
-func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, scope *runScope) (*Plan, error) {
+func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, scope *runScope) (_ *Plan, err error) {
+	defer func() { err = locateFaults(f.generated, err) }()
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
@@ -271,7 +275,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	}
 	p.order(c, parsed)
 	p.before = c
-	errRenames := errors.Join(p.checkRenames(changed, left, "add --prune to destroy"), p.checkRenames(changed, doubtful, "destroy"))
+	errRenames := errors.Join(p.checkRenames(changed, left, setPrune+" to destroy"), p.checkRenames(changed, doubtful, "destroy"))
 	if err := errors.Join(errRenames, p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
@@ -301,7 +305,7 @@ func (p *Plan) checkLevel(units []record.Unit, clusterLevel int) (err error) {
 			}
 			if !seen[w] {
 				seen[w] = true
-				err = errors.Join(err, errors.New(w.String()))
+				err = errors.Join(err, w.asError())
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -134,7 +135,7 @@ func (c cluster) checkProjectName(project composefile.Project) error {
 	if len(running) == 0 || running[project.Name] {
 		return nil
 	}
-	return fmt.Errorf("the project runs as %s, but with the variables of this shell its name is %s, because that depends on %s, and it would get other volumes: add --name %[1]s to continue it, or --name %[2]s for a second project",
+	return flagtext.Errorf("the project runs as %s, but with the variables of this shell its name is %s, because that depends on %s, and it would get other volumes: {set the name|add --name} %[1]s to continue it, or {the name|--name} %[2]s for a second project",
 		slices.Min(slices.Collect(maps.Keys(running))), project.Name, project.Shell.Describe(project.Shell.NamedBy))
 }
 
@@ -178,10 +179,9 @@ func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) 
 				continue
 			}
 			causes = slices.Compact(slices.Sorted(slices.Values(causes)))
-			text := fmt.Sprintf("the service runs with the data %s at %s, and would lose it, because that depends on %s: "+
-				"to keep the data, give the variable the value that it had, in the shell or as its default; to leave the data, add --env %s=VALUE",
-				before[target], target, shell.Describe(causes), causes[0])
-			err = errors.Join(err, errors.New(u.warn("Volume", ":"+target, text).String()))
+			const text = "the service runs with the data %s at %s, and would lose it, because that depends on %s: " +
+				"to keep the data, give the variable the value that it had, in the shell or as its default; to leave the data, {set Invocation.Env to|add --env} %s=VALUE"
+			err = errors.Join(err, u.warn("Volume", ":"+target, "").errorf(text, before[target], target, shell.Describe(causes), causes[0]))
 		}
 	}
 	return err

@@ -39,7 +39,7 @@ func (w *world) wantProject(text, commandLine, want string) {
 	w.Helper()
 	plan, err := w.planProject(text, commandLine)
 	if err != nil {
-		if !strings.Contains(err.Error(), want) || strings.HasPrefix(want, "[") {
+		if !strings.Contains(printed(w.T, err), want) || strings.HasPrefix(want, "[") {
 			w.Fatalf("with %q, got the error %q, want %q", commandLine, err, want)
 		}
 		return

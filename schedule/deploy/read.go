@@ -51,6 +51,7 @@ type Folder struct {
 	inferredName string              // the Name that Read has set
 	environment  map[string]string   // from environment.d
 	project      composefile.Project // the zero value unless the folder is a translated project
+	generated    generatedFS         // nil unless the folder is a translated project
 }
 
 // Unit is a unit of a Folder.
@@ -78,13 +79,14 @@ func (w Warning) String() string {
 	return w.Text
 }
 
-// Read reads a folder as systemd and Podman do, see [bundle.ReadFolder]. The error names each invalid
-// file with its line. With ErrNoUnits, the Folder has the warnings about skipped files.
+// Read reads a folder as systemd and Podman do, see [bundle.ReadFolder]. The error joins a [*unit.FileError] for
+// each invalid file. With ErrNoUnits, the Folder has the warnings about skipped files.
 //
 // Read infers Folder.Name from a directory on disk or a Compose project. Other files, such as an embed.FS, get a name
 // from the program and their first unit. They continue the application with which they share a unit, if the same
 // program has made it. Prefer to state the name, with [ReadDir] or [Folder.SetName].
 func Read(dir fs.FS) (f Folder, err error) {
+	f.generated, _ = dir.(generatedFS)
 	entries, skipped, err := bundle.ReadFolder(dir)
 	errs := []error{err}
 	for _, e := range entries {
@@ -95,7 +97,7 @@ func Read(dir fs.FS) (f Folder, err error) {
 		}
 	}
 	if err := errors.Join(append(errs, f.makeJobs(), f.relate(), f.readEnvironment(dir, ""))...); err != nil {
-		return Folder{}, err
+		return Folder{}, locateFaults(f.generated, err)
 	}
 	for _, s := range skipped {
 		f.Warnings = append(f.Warnings, Warning{File: s.Path, Text: "skipped: " + s.Reason})
@@ -193,7 +195,7 @@ func check(e bundle.Entry) (u Unit, warnings []Warning, err error) {
 		if isMain {
 			_, more, err := unitfile.Read(e.Name, s.File, unitfile.Estimate)
 			if found = append(found, more...); err != nil {
-				return u, nil, fmt.Errorf("%s: %w", s.Path, err)
+				return u, nil, faultIn(s, err)
 			}
 		} else {
 			found = append(found, ignoredOptions(s, e.Name)...)
@@ -219,7 +221,7 @@ func check(e bundle.Entry) (u Unit, warnings []Warning, err error) {
 		err = errors.New("the file has no settings")
 	}
 	if err != nil {
-		return u, nil, fmt.Errorf("%s: %w", e.Sources[0].Path, err)
+		return u, nil, faultIn(e.Sources[0], err)
 	}
 	return u, warnings, nil
 }
@@ -233,7 +235,8 @@ func (f *Folder) relate() error {
 		}
 		p := unit.ProfileOf(u.Name, u.File)
 		if other, taken := owners[p.Service]; taken {
-			return fmt.Errorf("%s and %s both define %s: rename one of them", other.Sources[0].Path, u.Sources[0].Path, p.Service)
+			file := u.Sources[0].Path
+			return &unit.FileError{File: file, Err: fmt.Errorf("%s and %s both define %s: rename one of them", other.Sources[0].Path, file, p.Service)}
 		}
 		profiles[u.Name] = p
 		owners[p.Service] = u

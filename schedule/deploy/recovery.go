@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -17,7 +18,7 @@ var (
 	// ErrRisky means that RecoverOptions.Accept has not accepted the risks. Nothing has changed.
 	ErrRisky = errors.New("the risks of the recovery are not accepted")
 	// ErrNoBackup means that a volume without backups is only on a lost machine. A retry does not help.
-	ErrNoBackup = errors.New("the volume has no backup")
+	ErrNoBackup = errkind.NotFound(errors.New("the volume has no backup"))
 )
 
 // VolumeRecovery is a fail-over or a restore of the group of one volume.

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -46,6 +47,9 @@ type OvertakenError struct {
 func (e *OvertakenError) Error() string {
 	return fmt.Sprintf("%s was replaced before its end by release %d, from %s", e.Release, e.By.Number, cmp.Or(e.By.Author, "the cluster"))
 }
+
+// Is matches [api.ErrConflict].
+func (e *OvertakenError) Is(target error) bool { return target == api.ErrConflict }
 
 // releasePlan is what a plan needs to become a release.
 type releasePlan struct {
@@ -361,7 +365,7 @@ func (w *watcher) await(ctx context.Context, stage record.ReleaseState, watched 
 	if slow != nil {
 		return errors.Join(err, slow.withMachineName(ctx, w.client))
 	}
-	return err
+	return errkind.WithLastCause(ctx, err, fmt.Sprintf("%s is %s", w.release, w.release.State))
 }
 
 // explainEnd follows a release that has failed, or that is no longer the present one. It waits for the way back. It

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -57,7 +59,7 @@ type RunOptions struct {
 }
 
 // ErrNotDeployed means that [NewRun] needs the units of a folder, because the cluster lacks the service.
-var ErrNotDeployed = errors.New("not deployed")
+var ErrNotDeployed = errkind.NotFound(errors.New("not deployed"))
 
 // closeTimeout limits the removal of a container after the caller's context has ended.
 const closeTimeout = 30 * time.Second
@@ -151,7 +153,7 @@ func (s runStart) fromFolder(ctx context.Context, f Folder, service string) (sou
 		return source, err
 	}
 	if scope.isDeployed && len(p.Builds) > 0 && !s.Build {
-		return source, fmt.Errorf("the project %s has no deployed image of %s: to build it from the folder, add --build", f.projectName(), service)
+		return source, flagtext.Errorf("the project %s has no deployed image of %s: to build it from the folder, {set RunOptions.Build|add --build}", f.projectName(), service)
 	}
 	p.keepNewSecrets()
 	for _, w := range p.Warnings {
@@ -225,7 +227,7 @@ func (s runStart) startDependencies(ctx context.Context, service unit.ComposeSer
 		name := all[i].Unit
 		u, exists := s.cluster.units[name]
 		if !exists && i < len(service.DependsOn) && !all[i].Optional {
-			return fmt.Errorf("%s depends on %s, which the cluster lacks: apply the project first, or add --no-deps", service.Name, name)
+			return flagtext.Errorf("%s depends on %s, which the cluster lacks: apply the project first, or {set RunOptions.NoDeps|add --no-deps}", service.Name, name)
 		}
 		if !exists || slices.Contains(seen, name) {
 			continue

@@ -12,8 +12,10 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -23,7 +25,7 @@ import (
 
 // ErrEmptyStart means that a unit would start on an empty volume, although the cluster has its data, or may have it.
 // The text tells how to bring the data. Nothing has changed. The option StartEmpty starts the unit all the same.
-var ErrEmptyStart = errors.New("to start empty, add --start-empty")
+var ErrEmptyStart = flagtext.Errorf("to start empty, {set the option StartEmpty|add --start-empty}")
 
 // dataSearch finds the data of the volumes that have no record yet. The engine would put such a volume on any machine.
 // So the search asks all machines, before a unit is stored. The first row that applies decides:
@@ -96,8 +98,12 @@ func (s *dataSearch) run(ctx context.Context, units map[string]Unit, changed []s
 		if errors.Is(err, ErrEmptyStart) && s.startEmpty {
 			err = nil
 		}
+		if errors.Is(err, api.ErrUnavailable) {
+			refusals = errors.Join(refusals, q.about("").prefix(err))
+			continue
+		}
 		if err != nil {
-			refusals = errors.Join(refusals, fmt.Errorf("%s%w", q.about(""), err))
+			refusals = errors.Join(refusals, q.about("").wrap(err))
 			continue
 		}
 		if remark != "" {
@@ -281,7 +287,7 @@ func (q question) decide() (holder record.Machine, remark string, refusal error)
 		return holder, "", fmt.Errorf(text, name, namesOf(candidates), q.choiceOf(candidates[0]))
 	case len(candidates) == 1 && doubt != "" && q.guardsData && !q.isConfined():
 		const text = "%s has files on %s, but %s: try again later, or choose the machine with %s"
-		return holder, "", fmt.Errorf(text, name, namesOf(candidates), doubt, q.choiceOf(candidates[0]))
+		return holder, "", errkind.Unavailable(fmt.Errorf(text, name, namesOf(candidates), doubt, q.choiceOf(candidates[0])))
 	case len(candidates) == 1:
 		return candidates[0], "", nil
 	case q.isConfined() && len(q.allowed) == 0: // the unit waits for its machine, which may have the files
@@ -298,7 +304,7 @@ func (q question) decide() (holder record.Machine, remark string, refusal error)
 	case q.isConfined() || !q.guardsData: // under fleetd, a machine may never answer
 		return holder, fmt.Sprintf("%s may start empty, and %s", name, doubt), nil
 	}
-	return holder, "", fmt.Errorf("%s would start empty, but %s: try again later; %w", name, doubt, ErrEmptyStart)
+	return holder, "", errkind.Unavailable(fmt.Errorf("%s would start empty, but %s: try again later; %w", name, doubt, ErrEmptyStart))
 }
 
 // holders returns the machines that have files without a record. isShared is true if all have them from the network.

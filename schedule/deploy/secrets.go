@@ -9,7 +9,9 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -67,7 +69,8 @@ func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f
 			continue
 		}
 		if owner := c.otherOwnerOf(name, f, rules.id); exists && owner != "" && !rules.takeOver {
-			return nil, fmt.Errorf("the secret %s differs from %s, and %s: give the secret another name, mark it as external, or add --take-over", name, secret.Source, owner)
+			const text = "the secret %s differs from %s, and %s: give the secret another name, mark it as external, or {set PlanOptions.TakeOver|add --take-over}"
+			return nil, errkind.Conflict(flagtext.Errorf(text, name, secret.Source, owner))
 		}
 		p.Secrets = append(p.Secrets, SecretChange{Name: name, Source: secret.Source, IsNew: !exists, value: secret.Value})
 	}

@@ -62,7 +62,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		// A frontend must be free before and after: the plan writes the units one by one.
 		for _, units := range []map[string]record.Unit{before, after} {
 			if e, ok := errors.AsType[*unit.OptionError](layout.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
-				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason+c.adviseOnFrontend(u, after)).String()))
+				failed = errors.Join(failed, p.units[u.Name].warn(e.Key, "", "").errorf("%s"+c.adviseOnFrontend(u, after), e.Reason))
 				break
 			}
 		}
@@ -85,12 +85,13 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 }
 
 // adviseOnFrontend returns the next step if a unit wants a frontend that its folder takes from another unit, or "".
+// The result is a part of a format for flagtext.Errorf.
 func (c cluster) adviseOnFrontend(u record.Unit, after map[string]record.Unit) string {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		switch {
 		case !release.SharesFrontend(c.units[name], u), slices.Contains(c.pruned, name):
 		case slices.Contains(c.former, name):
-			return ", which the folder no longer has: add --prune to destroy it first"
+			return ", which the folder no longer has: " + setPrune + " to destroy it first"
 		case !release.SharesFrontend(after[name], u):
 			return ": apply the folder once without this line, and then with it"
 		}
@@ -110,7 +111,7 @@ func (p *Plan) checkPrivatePorts(u record.Unit, machines []record.Machine) error
 		key = "Host"
 	}
 	const reason = "%s needs a port that is published on all addresses, because %s in /etc/strake.yaml rules out private ports: write 0.0.0.0: before the port"
-	return errors.New(p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).String())
+	return p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).asError()
 }
 
 func (p *Plan) warnAboutPublicPorts(u record.Unit, machines []record.Machine) {

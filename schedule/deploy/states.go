@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -19,7 +21,7 @@ var ErrRefused = errors.New("the machine cannot load or start the unit")
 // It does not wait for a global unit. A wait for Launched can fail with [ErrRefused]. A launched unit
 // may not work yet, see [Wait].
 //
-// It retries a server that does not answer until ctx ends, and then returns the cause of ctx.
+// It retries a server that does not answer until ctx ends, and then returns an error that matches the cause of ctx.
 func WaitForState(ctx context.Context, c *api.Client, name string, states ...record.State) (u api.Unit, err error) {
 	var readErr error
 	hasArrived := func() bool { // the status has no files and no templates
@@ -32,8 +34,10 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...rec
 		return u, readErr
 	}
 	refused := false
+	var obstacle string
 	err = c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool {
 		now, isListed := s.Units[name]
+		obstacle = describeUnit(s, name)
 		if now.ActualState == record.Launched && isOutdated(now) {
 			return false
 		}
@@ -49,7 +53,16 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...rec
 	if err == nil && refused {
 		return u, ErrRefused
 	}
-	return u, cmp.Or(err, readErr)
+	return u, cmp.Or(errkind.WithLastCause(ctx, err, obstacle), readErr)
+}
+
+// describeUnit returns the verdict of a unit, as the last cause of a wait.
+func describeUnit(s api.Status, name string) string {
+	u, isListed := s.Units[name]
+	if !isListed {
+		return "unit " + name + " is not in the status"
+	}
+	return (&UnitError{Unit: name, Verdict: u.Verdict}).Error()
 }
 
 // isOutdated reports whether a machine of the unit has not confirmed its state.
@@ -61,14 +74,21 @@ func isOutdatedVerdict(v record.Verdict) bool { return v.Cause == record.CauseOu
 
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].
 func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {
-	return c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool { return s.States[name] == nil })
+	var obstacle string
+	err := c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool {
+		for _, state := range s.States[name] {
+			obstacle = fmt.Sprintf("unit %s is %s on %s", name, state.SystemdActiveState, state.MachineID)
+		}
+		return s.States[name] == nil
+	})
+	return errkind.WithLastCause(ctx, err, obstacle)
 }
 
 // WaitForRebalance waits until the engine has carried out [api.Client.Rebalance]. It retries like
 // [WaitForState].
 func WaitForRebalance(ctx context.Context, c *api.Client) error {
 	if err := c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool { return !s.Rebalancing }); err != nil {
-		return err
+		return errkind.WithLastCause(ctx, err, "the engine has not taken the request")
 	}
 	all, err := c.Moves(ctx)
 	if err != nil {

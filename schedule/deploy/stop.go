@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -105,8 +106,11 @@ func awaitStop(ctx context.Context, c *api.Client, name string, before api.Statu
 		idleSince = cmp.Or(idleSince, time.Now())
 		return time.Since(idleSince) >= stopPatience
 	})
-	if err != nil || machine == "" {
+	if machine == "" {
 		return err
+	}
+	if err != nil {
+		return errkind.WithLastCause(ctx, err, "unit "+name+" still runs on "+machine)
 	}
 	u, _ := c.Unit(ctx, name) // only for the advice
 	stored, _ := u.Stored()

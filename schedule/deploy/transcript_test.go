@@ -37,7 +37,7 @@ func TestClusterTranscripts(t *testing.T) {
 			datadriven.RunTest(w.T, path, func(_ *testing.T, d *datadriven.TestData) string {
 				out, err := w.command(d, last)
 				if err != nil {
-					out += fmt.Sprintln("error:", err)
+					out += fmt.Sprintln("error:", printed(w.T, err))
 				}
 				time.Sleep(3 * ttl)
 				return out + w.status()

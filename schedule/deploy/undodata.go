@@ -11,13 +11,14 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
 // ErrNoPoint means that a volume has no recovery point from before an update. A retry does not help.
-var ErrNoPoint = errors.New("no recovery point from before an update")
+var ErrNoPoint = errkind.NotFound(errors.New("no recovery point from before an update"))
 
 // sameUpdate is the most time between the points that one update leaves in two groups.
 const sameUpdate = time.Hour

@@ -7,8 +7,10 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/spelling"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -154,7 +156,7 @@ func (all unitList) deployedService(project, name string) (record.Unit, error) {
 	}
 	switch {
 	case len(found) > 1:
-		return record.Unit{}, fmt.Errorf("the projects %s have the service %s: add --name", strings.Join(projects, " and "), name)
+		return record.Unit{}, flagtext.Errorf("the projects %s have the service %s: {set Folder.Name|add --name}", strings.Join(projects, " and "), name)
 	case len(found) == 1:
 		return found[0], nil
 	case project == "":
@@ -210,5 +212,5 @@ func (all unitList) template(arg string) (record.Unit, error) {
 	if hasType {
 		missing += n.Suffix()
 	}
-	return record.Unit{}, fmt.Errorf("the cluster has no template %s: %s", missing, advice)
+	return record.Unit{}, errkind.NotFound(fmt.Errorf("the cluster has no template %s: %s", missing, advice))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
@@ -153,9 +154,9 @@ func (u *uploader) create(ctx context.Context, ua unitArg) error {
 	f, err := u.read(ctx, ua)
 	switch _, isOption := errors.AsType[*unit.OptionError](err); {
 	case errors.Is(err, os.ErrNotExist) && template == "":
-		return fmt.Errorf("unable to find Unit(%s) in Registry or on filesystem", ua.name)
+		return errkind.NotFound(fmt.Errorf("unable to find Unit(%s) in Registry or on filesystem", ua.name))
 	case errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("failed getting Unit(%s) from template: unable to find template Unit(%s) in Registry or on filesystem", ua.name, template)
+		return errkind.NotFound(fmt.Errorf("failed getting Unit(%s) from template: unable to find template Unit(%s) in Registry or on filesystem", ua.name, template))
 	case isOption:
 		return err
 	case err != nil:
@@ -256,10 +257,10 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 	}
 	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && u.hasSyntaxError(ua.name) {
 		// Begin with the reason, as fleet 1.0 does: scripts match this text.
-		return f, fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)
+		return f, &unit.FileError{File: ua.name, Line: invalid.Line, Err: fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)}
 	}
 	if invalid, ok := errors.AsType[*unit.OptionError](err); ok && invalid.Line == 0 {
-		return f, invalid // the text of fleet 1.0
+		return f, &unit.FileError{File: ua.name, Err: invalid} // the text of fleet 1.0
 	}
 	if err != nil {
 		return f, err

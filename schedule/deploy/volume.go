@@ -92,7 +92,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		}
 		switch {
 		case isStuck:
-			failed = errors.Join(failed, errors.New(p.units[u.Name].warn("Copies", "", text).String()))
+			failed = errors.Join(failed, p.units[u.Name].warn("Copies", "", text).asError())
 		case !hasData:
 			warn("Copies", "Copies= has no effect: neither this unit nor one that is tied to it writes a volume")
 		case u.Options.Copies > 1 && (u.Options.MachineID != "" || len(u.Options.MachineMetadata["hostname"]) == 1):

@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/bundle"
@@ -147,6 +148,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 	start := &trial.Start{Timeout: o.Timeout}
 	var status api.Status
 	var firstFailure time.Time
+	var obstacles []string
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		status = s
 		var waiting []*UnitError
@@ -161,8 +163,10 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 			waiting = append(waiting, g.observe(start, u)...)
 		}
 		names := map[string]bool{}
+		obstacles = nil
 		for _, e := range waiting {
 			names[e.Unit] = true
+			obstacles = append(obstacles, e.Error())
 		}
 		look(s, names)
 		if waiting != nil {
@@ -174,7 +178,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		return waiting == nil || !firstFailure.IsZero() && time.Since(firstFailure) > trial.PlaceWait+time.Second
 	})
 	reportFinishing(goals, status, o)
-	errs := []error{err}
+	errs := []error{errkind.WithLastCause(ctx, err, strings.Join(obstacles, "; "))}
 	var names record.Names
 	if !firstFailure.IsZero() {
 		names, _ = c.Names(ctx) // without them, the errors have short IDs
@@ -249,6 +253,7 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 	var slow *UnitError
 	begin := time.Now()
 	reported := map[string]string{}
+	var obstacle string
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		look(s, nil)
 		ended := true
@@ -256,7 +261,10 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 			if !slices.Contains(names, r.Unit) {
 				continue
 			}
-			ended = ended && !r.Unfinished()
+			if r.Unfinished() {
+				ended = false
+				obstacle = fmt.Sprintf("the rollout of %s is %s: %s", r.Unit, r.State, cmp.Or(r.Message, describeUnit(s, r.Unit)))
+			}
 			state := fmt.Sprint(r.State, r.Message, len(r.Machines))
 			if reported[r.Unit] == state || strings.HasPrefix(reported[r.Unit], string(record.RolloutFailed)) {
 				continue
@@ -273,6 +281,7 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 		}
 		return ended || slow != nil
 	})
+	err = errkind.WithLastCause(ctx, err, obstacle)
 	if slow != nil {
 		err = errors.Join(err, slow.withMachineName(ctx, c))
 	}

@@ -132,7 +132,7 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []rec
 			case u.DesiredState == record.Inactive || slices.ContainsFunc(secrets, func(s record.SecretUse) bool { return s.Name == name }):
 			case p.storesSecret(name):
 			case i < len(u.Options.Secrets):
-				err = errors.Join(err, errors.New(p.units[u.Name].warn("Secrets", name, text).String()))
+				err = errors.Join(err, p.units[u.Name].warn("Secrets", name, text).asError())
 			default:
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Secret", name, text+", unless Podman has it on all machines"))
 			}
@@ -163,7 +163,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		isService := composefile.HasService(p.units[t.Unit].File)
 		if t.State == record.TieBroken && isService {
 			const text = "it cannot work without %s, but %s: remove that rule, or give their network driver: overlay"
-			return errors.New(p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).String())
+			return p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).asError()
 		}
 		if t.State != record.TieHolds {
 			p.Warnings = distinct.Append(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -32,7 +33,7 @@ func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
 	}
 	endpoint := machines[i].Endpoint
 	if endpoint == "" {
-		return nil, fmt.Errorf("machine %s serves no API for other machines: set --listen there", id)
+		return nil, flagtext.Errorf("machine %s serves no API for other machines: {give it a listener on TCP|set --listen there}", id)
 	}
 
 	f.relays.mu.Lock()

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
@@ -89,17 +90,17 @@ func (c *Config) chooseAddress(suggested netip.Addr) error {
 	const withoutOverlay = "Or set network.enabled to false in " + configFile
 	switch {
 	case !local.IsValid() && c.hasOverlay() && hasOnlyIPv6():
-		return errors.New("the overlay network needs IPv4, and this machine has only IPv6\n" +
-			"Give it an IPv4 address, for example in a VPN. " + withoutOverlay + ", and add --address")
+		return flagtext.Errorf("the overlay network needs IPv4, and this machine has only IPv6\n" +
+			"Give it an IPv4 address, for example in a VPN. " + withoutOverlay + ", and {set Config.Self.Addr|add --address}")
 	case !local.IsValid():
 		return ErrNoAddress
 	case lacksAddress(local):
-		return fmt.Errorf("no network interface has the address %s\nIf 1:1 NAT leads from there to this machine, give it as the advertised address: --advertise-address %[1]s", local)
+		return flagtext.Errorf("no network interface has the address %s\nIf 1:1 NAT leads from there to this machine, give it as the advertised address: {Config.Advertise|--advertise-address} %[1]s", local)
 	case isNAT && !canTranslate:
 		return fmt.Errorf("cannot advertise %s for %s: 1:1 NAT needs two IPv4 addresses of single hosts", c.Advertise, local)
 	case c.hasOverlay() && !local.Is4():
-		return fmt.Errorf("the overlay network needs IPv4, and the address of this machine is %s\n"+
-			"Choose an IPv4 address with --address, for example that of a VPN. %s", local, withoutOverlay)
+		return flagtext.Errorf("the overlay network needs IPv4, and the address of this machine is %s\n"+
+			"Choose an IPv4 address with {Config.Self.Addr|--address}, for example that of a VPN. %s", local, withoutOverlay)
 	}
 	if isNAT {
 		c.found.Inner = local

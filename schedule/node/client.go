@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/internal/grant"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 // Client is the access of one machine to its cluster. It uses the identity in Config.Dir, and also works
@@ -196,12 +197,12 @@ func (c *Client) call(ctx context.Context, m trust.Machine, method, path string,
 	}
 	response, err := c.transport.RoundTrip(request)
 	if err != nil {
-		return err
+		return retry.MarkIfSafe(err, method == http.MethodGet)
 	}
 	defer response.Body.Close()
 	switch text, err := io.ReadAll(response.Body); {
 	case err != nil || response.StatusCode == http.StatusNoContent:
-		return err
+		return retry.MarkIfSafe(err, method == http.MethodGet)
 	case response.StatusCode == http.StatusForbidden:
 		return cluster.ErrRemoved
 	case response.StatusCode != http.StatusOK:

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv/trust"
 )
@@ -167,12 +168,12 @@ func (r *enrollment) retry(ctx context.Context, phase enrollPhase, step func(con
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, trust.ErrRefused), errors.Is(err, ErrClusterExists):
-			r.record.Phase, r.record.Problem = phaseRefused, err.Error()
+			r.record.Phase, r.record.Problem = phaseRefused, flagtext.Of(err)
 			r.record.Used = r.record.Used || errors.Is(err, ErrClusterExists)
 			return errors.Join(err, r.save())
-		case err.Error() != r.record.Problem:
-			r.record.Problem = err.Error()
-			r.cfg.Logger.Warn("failed to enter the cluster, retrying", "err", err)
+		case flagtext.Of(err) != r.record.Problem:
+			r.record.Problem = flagtext.Of(err)
+			r.cfg.Logger.Warn("failed to enter the cluster, retrying", "err", r.record.Problem)
 		}
 		select {
 		case <-ctx.Done():

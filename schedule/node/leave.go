@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -116,7 +117,7 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 	all := c.id.Machines()
 	i := slices.IndexFunc(all, func(m trust.Machine) bool { return m.Name == name || m.Addr.String() == name })
 	if i < 0 {
-		return Removal{}, fmt.Errorf("the cluster has no machine %s, see strake status", name)
+		return Removal{}, errkind.NotFound(fmt.Errorf("the cluster has no machine %s, see strake status", name))
 	}
 	r, err := c.remove(ctx, all[i])
 	if err == nil && r.Machine != c.id.Self() {

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 )
 
 // OSUpdates controls the updates of the machines that run Strake's image. [Client.Status] has their state.
@@ -170,6 +171,7 @@ func (u OSUpdates) obstacle(s rollout.Cluster, needsServer bool) error {
 func (u OSUpdates) Wait(ctx context.Context) error {
 	said := map[string]string{}
 	var first *rollout.Cluster
+	var obstacle string
 	for {
 		s, err := u.read(ctx)
 		if err == nil {
@@ -177,6 +179,9 @@ func (u OSUpdates) Wait(ctx context.Context) error {
 		}
 		if errors.Is(err, reboot.ErrHalted) || first == nil {
 			return err
+		}
+		if err != nil && ctx.Err() == nil {
+			obstacle = err.Error()
 		}
 		if err == nil { // otherwise the store is away, as in the reboot of one of two machines
 			busy := false
@@ -194,10 +199,11 @@ func (u OSUpdates) Wait(ctx context.Context) error {
 			if err := u.obstacle(s, false); err != nil || !busy {
 				return err
 			}
+			obstacle = strings.Join(slices.Sorted(maps.Values(said)), "; ")
 		}
 		select {
 		case <-ctx.Done():
-			return ctx.Err()
+			return errkind.WithLastCause(ctx, ctx.Err(), obstacle)
 		case <-time.After(2 * time.Second):
 		}
 	}

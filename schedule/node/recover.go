@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 )
 
 // refresh reads the list of machines. Without a quorum it fails quickly, with [cluster.ErrNoQuorum].
@@ -27,6 +28,9 @@ func (c *Client) refresh(ctx context.Context) error {
 		}
 		if errors.Is(<-answer, cluster.ErrRemoved) {
 			return cluster.ErrRemoved
+		}
+		if errors.Is(err, cluster.ErrNoQuorum) {
+			err = errkind.Unavailable(err) // each procedure calls refresh before its first write
 		}
 		return fmt.Errorf("%w\nBring them back, or see: strake status", err)
 	}

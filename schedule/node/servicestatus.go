@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/issuer"
@@ -76,7 +77,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 	}
 	for _, addr := range addrs {
 		if !traffic.HasSubnet(s.Fleet.Machines, addr) {
-			return fmt.Errorf("%s is in the subnet of no machine: for an address that your provider routes, use --all-machines, see docs/rented.md", addr)
+			return flagtext.Errorf("%s is in the subnet of no machine: for an address that your provider routes, {serve on all machines|use --all-machines}, see docs/rented.md", addr)
 		}
 	}
 	return nil

@@ -16,10 +16,12 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/status"
 )
 
@@ -72,7 +74,7 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 		return len(o.Only) > 0 && !slices.Contains(o.Only, m.Name)
 	})
 	if len(machines) < len(o.Only) {
-		return cluster.Level{}, errors.New("--only names a machine that is not in the cluster, see strake status")
+		return cluster.Level{}, errkind.NotFound(flagtext.Errorf("{UpgradeOptions.Only|--only} names a machine that is not in the cluster, see strake status"))
 	}
 	if err := c.checkUpgrade(ctx); err != nil {
 		return cluster.Level{}, err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/label"
 )
 
@@ -40,7 +41,7 @@ func (n Names) Of(id string) string {
 }
 
 // ErrMachineNotFound means that no machine has a name, ID or ID prefix.
-var ErrMachineNotFound = errors.New("machine does not exist")
+var ErrMachineNotFound = errkind.NotFound(errors.New("machine does not exist"))
 
 // Find returns the ID of the machine that a user means by an ID, a name or the start of an ID. Text that
 // ends in "..." is never a name. The first of these steps that matches a machine decides:

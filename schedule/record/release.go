@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 )
 
 // MaxReleaseUnits is the largest number of units in one application, with its templates and instances.
@@ -13,7 +15,7 @@ const MaxReleaseUnits = 20000
 
 // ErrStaleRelease means that an application has got another release since the sender of a change has looked. Nothing has
 // changed. A retry needs a new plan.
-var ErrStaleRelease = errors.New("the application has changed in the meantime")
+var ErrStaleRelease = errkind.Conflict(errors.New("the application has changed in the meantime"))
 
 // Release is all that one application was at one moment: the files of its units, their images, and the values of
 // their secrets. A client commits it with one write, and the engine carries it out. That content never changes.

@@ -1,10 +1,14 @@
 package record
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/strakeproject/strake/schedule/internal/errkind"
+)
 
 // ErrDowngrade means that a rollback would give an older image to a service that has worked on its data with the present
 // one. Nothing has changed. Set Rollback.Downgrade, Keep or Data.
-var ErrDowngrade = errors.New("a service would get an older image on its present data")
+var ErrDowngrade = errkind.Conflict(errors.New("a service would get an older image on its present data"))
 
 // Rollback asks for a release with the content of an earlier one. It needs no folder, registry or build. A unit that
 // a user has stopped stays stopped.

@@ -28,7 +28,7 @@ const parentName = "_parent"
 //   - the context of a build, without the files that its .dockerignore or .containerignore names
 //   - the drop-ins of each file, for example web.container.d/ports.conf or container.d/all.conf
 //
-// An error names the file and the line that refers to a missing file, or to a link that leaves dir.
+// A [*unit.FileError] names the file and the line that refers to a missing file, or to a link that leaves dir.
 func ReadFile(dir fs.FS, name string) (*unit.File, error) {
 	e, err := ReadEntry(dir, name)
 	return e.File, err
@@ -96,7 +96,7 @@ func (b *bundler) bundleUnit(s *source, extra []unit.Option) (Entry, error) {
 		b.File, err = f.WithFiles(b.files)
 	}
 	if err != nil {
-		return Entry{}, fmt.Errorf("%s: %w", s.Path, err)
+		return Entry{}, faultAt(s.Path, 0, err)
 	}
 	return b.Entry, nil
 }
@@ -113,7 +113,7 @@ func (b *bundler) collectPlain(s *source) error {
 
 func (b *bundler) collect(s *source) error {
 	if pod := b.part(s).Value("Container", "Pod"); pod != "" {
-		return fmt.Errorf("%s belongs to the pod %s: use %s instead", s.Path, pod, pod)
+		return &unit.FileError{File: s.Path, Err: fmt.Errorf("%s belongs to the pod %s: use %s instead", s.Path, pod, pod)}
 	}
 	if info, err := fs.Stat(b.dir, s.Path); err == nil {
 		b.author = bundlefile.OwnerOf(info)
@@ -194,7 +194,7 @@ func (b *bundler) addPart(name string, file *source) error {
 		for i, o := range options {
 			var err error
 			if options[i], err = b.addReferences(p, path.Dir(file.Path), o); err != nil {
-				return fmt.Errorf("%s: line %d: %s=%s: %w", s.Path, s.File.Line(i), o.Name, o.Text(), err)
+				return faultAt(s.Path, s.File.Line(i), fmt.Errorf("%s=%s: %w", o.Name, o.Text(), err))
 			}
 		}
 		if s == file && name == b.Name {
@@ -204,12 +204,12 @@ func (b *bundler) addPart(name string, file *source) error {
 		if !slices.Equal(options, bundlefile.ToPodman(s.File)) {
 			f, err := bundlefile.FromPodman(options)
 			if err != nil {
-				return fmt.Errorf("%s: %w", s.Path, err)
+				return faultAt(s.Path, 0, err)
 			}
 			text = f.String()
 		}
 		if err := b.count(int64(len(text))); err != nil {
-			return err
+			return &unit.FileError{File: s.Path, Err: err}
 		}
 		b.files[s.Name] = text
 	}
@@ -454,6 +454,16 @@ func (b *bundler) addFleetOptions() {
 			}
 		}
 	}
+}
+
+// faultAt returns the error "FILE: line N: REASON". The line may be 0. A syntax error has its own line.
+func faultAt(file string, line int, reason error) error {
+	if line > 0 {
+		reason = fmt.Errorf("line %d: %w", line, reason)
+	} else if syntax, ok := errors.AsType[*unit.ParseError](reason); ok {
+		line = syntax.Line
+	}
+	return &unit.FileError{File: file, Line: line, Err: fmt.Errorf("%s: %w", file, reason)}
 }
 
 // reason shortens an fs.ErrNotExist to "file NAME does not exist". Other errors stay unchanged.

@@ -72,7 +72,7 @@ func ReadFolder(dir fs.FS) ([]Entry, []Skipped, error) {
 			f.fail(s.err)
 		case pod != "" && f.find(pod) == nil:
 			line := slices.IndexFunc(s.File.Options(), func(o unit.Option) bool { return o.Name == "Pod" })
-			f.fail(fmt.Errorf("%s: line %d: Pod=%s: file %[3]s does not exist", s.Path, s.File.Line(max(line, 0)), pod))
+			f.fail(faultAt(s.Path, s.File.Line(max(line, 0)), fmt.Errorf("Pod=%s: file %[1]s does not exist", pod)))
 		default:
 			f.skip(s.Path, "no unit refers to it")
 		}
@@ -229,7 +229,7 @@ func (f *folder) addSource(s *source) {
 	case strings.Count(first.Path, "/") < strings.Count(s.Path, "/"):
 		f.skip(s.Path, first.Path+" has the same name")
 	default:
-		f.fail(fmt.Errorf("%s and %s both define %s: rename one of them", first.Path, s.Path, s.Name))
+		f.fail(&unit.FileError{File: s.Path, Err: fmt.Errorf("%s and %s both define %s: rename one of them", first.Path, s.Path, s.Name)})
 	}
 }
 

@@ -2,7 +2,6 @@ package bundle
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"path"
@@ -75,7 +74,7 @@ func (x *index) read(s *source) *source {
 		// Links to unit files are usual, and a file that is no unit file has failed by now.
 		if outside := infolder.Check(x.dir, s.Path); outside != nil && len(text) > 0 {
 			if s.err != nil || len(s.Warnings) > 0 { // their texts may quote the file
-				s.File, s.Warnings, s.err = nil, nil, outside
+				s.File, s.Warnings, s.err = nil, nil, &unit.FileError{File: s.Path, Err: outside}
 			} else {
 				s.Warnings = []unit.Warning{{Text: outside.Error()}}
 			}
@@ -86,7 +85,7 @@ func (x *index) read(s *source) *source {
 
 func (s *source) parse(text string) {
 	if s.File, s.Warnings, s.err = unit.Read(s.Type(), []byte(text)); s.err != nil {
-		s.err = fmt.Errorf("%s: %w", s.Path, s.err)
+		s.err = faultAt(s.Path, 0, s.err)
 	}
 }
 

@@ -225,7 +225,7 @@ func (b *bundler) readBuilds(lean *unit.File) (*Builds, error) {
 			return nil, &keptBuild{file: s, key: string(key), reason: key.Error()}
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", s.Path, err)
+			return nil, faultAt(s.Path, 0, err)
 		}
 		builds.all = append(builds.all, r)
 		builds.files[s.Name] = true

@@ -1,7 +1,7 @@
 package bundle
 
 import (
-	"fmt"
+	"errors"
 	"slices"
 	"strings"
 
@@ -20,11 +20,8 @@ func (b *bundler) checkOverlay() (err error) {
 			b.aliasWarnings = append(b.aliasWarnings, aliasWarning{warning, s, p.Value})
 		case !p.IsError:
 			s.Warnings = append(slices.Clip(s.Warnings), warning)
-		case err != nil:
-		case line > 0:
-			err = fmt.Errorf("%s: line %d: %s", s.Path, line, p.Text)
-		default:
-			err = fmt.Errorf("%s: %s", s.Path, p.Text)
+		case err == nil:
+			err = faultAt(s.Path, line, errors.New(p.Text))
 		}
 	}
 	return err

@@ -27,7 +27,7 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 	parts, errs := map[string]string{}, map[string]error{}
 	for _, s := range sources {
 		if parts[s.Name] != "" {
-			return nil, fmt.Errorf("%s: two parts are called %s", name, s.Name)
+			return nil, faultAt(name, 0, fmt.Errorf("two parts are called %s", s.Name))
 		}
 		parts[s.Name], errs[s.Name] = s.text, s.err
 	}
@@ -50,16 +50,19 @@ func split(dir fs.FS, name string) (parts []*source, err error) {
 	line := 0
 	unix := plaintext.Normalize(string(text))
 	for _, part := range separator.Split("\n"+unix, -1) {
-		where := fmt.Sprintf("%s: part at line %d", name, max(line, 1))
+		fault := func(reason string) error {
+			first := max(line, 1)
+			return &unit.FileError{File: name, Line: first, Err: fmt.Errorf("%s: part at line %d: %s", name, first, reason)}
+		}
 		file, suffix := partName(part)
 		if file == "" {
-			return nil, fmt.Errorf("%s: the comment \"# FileName=NAME\" is missing", where)
+			return nil, fault(`the comment "# FileName=NAME" is missing`)
 		}
 		if !fs.ValidPath(file) || strings.Contains(file, "/") || file[0] == '.' {
-			return nil, fmt.Errorf("%s: %q cannot be the name of a unit", where, file)
+			return nil, fault(fmt.Sprintf("%q cannot be the name of a unit", file))
 		}
 		if suffix == "" {
-			return nil, fmt.Errorf("%s: no section such as [Container]", where)
+			return nil, fault("no section such as [Container]")
 		}
 		s := &source{Source: Source{Name: file + suffix, Path: name}, text: part}
 		s.parse((strings.Repeat("\n", line) + part)[1:]) // with the line numbers of the whole file

@@ -17,18 +17,20 @@ import (
 // addTimer adds the timer of an entry, if that has Schedule=.
 func (f *folder) addTimer(job Entry) error {
 	var times []string
-	where := ""
+	var file string // of the last Schedule=
+	var line int
 	for i, s := range job.Sources {
 		for j, o := range s.File.Options() {
 			isOwn := s.Type() == unit.Name(job.Name).Suffix() || s.Type() == ".service"
 			if o.Section != "X-Fleet" || o.Name != "Schedule" || !isOwn {
 				continue
 			}
-			where = fmt.Sprintf("%s: line %d", s.Path, s.File.Line(j))
+			file = s.Path
+			line = s.File.Line(j)
 			text := strings.Trim(o.Value, `"`)
 			schedule, err := calendar.Parse(text, time.UTC) // the zone of a machine would change in a fail-over
 			if err != nil {
-				return fmt.Errorf("%s: Schedule %q: %w", where, text, err)
+				return faultAt(file, line, fmt.Errorf("Schedule %q: %w", text, err))
 			}
 			times = append(times, schedule.OnCalendar()...)
 			if doubt := doubtAbout(schedule, time.Now()); doubt != "" {
@@ -41,10 +43,10 @@ func (f *folder) addTimer(job Entry) error {
 	}
 	name := unit.Name(job.Name).Stem() + ".timer"
 	if other := f.units[name]; other != nil {
-		return fmt.Errorf("%s: Schedule makes the timer %s, and the folder has %s already: remove one of them", where, name, other.Path)
+		return faultAt(file, line, fmt.Errorf("Schedule makes the timer %s, and the folder has %s already: remove one of them", name, other.Path))
 	}
 	if obstacle := whyNoSchedule(job.Unit); obstacle != "" {
-		return fmt.Errorf("%s: Schedule %s", where, obstacle)
+		return faultAt(file, line, fmt.Errorf("Schedule %s", obstacle))
 	}
 	timer := &source{Source: Source{Name: name, Path: name}, text: timerText(job.Unit, times)}
 	timer.parse(timer.text)

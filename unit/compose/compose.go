@@ -79,8 +79,8 @@ func Find(dir string) string {
 	return ""
 }
 
-// Load reads the Compose file of a folder with its override file and .env, and translates it. The error names each
-// key without a mapping. The Compose loader logs through logrus, so Load redirects its standard logger meanwhile.
+// Load reads the Compose file of a folder with its override file and .env, and translates it. The error joins a
+// [*unit.FileError] for each fault, such as a key without a mapping. The Compose loader logs through logrus, so Load redirects its standard logger meanwhile.
 func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	invocation := *cmp.Or(o.Invocation, &Invocation{})
 	if dir == "" && len(invocation.Files) > 0 {
@@ -133,7 +133,7 @@ func (p *Project) FS() fs.FS {
 	}
 	facts := p.facts
 	facts.Name = p.Name
-	return overlay{p.sources.dir, top, p.sources.names, facts}
+	return overlay{p.sources.dir, top, p.sources.names, facts, p}
 }
 
 // Quadlets returns the generated files as the text of one .quadlets file. That file gives the same units.
@@ -194,6 +194,17 @@ type overlay struct {
 	top     fstest.MapFS
 	hidden  []string // are left out of the list of the top
 	project composefile.Project
+	source  *Project
+}
+
+// Origin returns the place in a Compose file for a line of a generated file. Other places stay unchanged.
+func (o overlay) Origin(name string, line int) (string, int) {
+	f := o.source.files[name]
+	if f == nil {
+		return name, line
+	}
+	_, settings := f.render()
+	return o.source.sources.position(slices.Concat(f.origin, settings[line].origin))
 }
 
 // Project implements [composefile.Translated].

@@ -25,6 +25,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/infolder"
 )
 
@@ -34,7 +35,7 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 	defer log.capture()()
 	defer func() {
 		if problem := recover(); problem != nil { // the loader trusts the types of some values
-			project, err = nil, fmt.Errorf("%s: the Compose loader has failed: %v", s.names[0], problem)
+			project, err = nil, faultAt(s.names[0], 0, fmt.Errorf("the Compose loader has failed: %v", problem))
 		}
 	}()
 	if err := s.readFiles(); err != nil {
@@ -67,11 +68,14 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 		project, err = loader.ModelToProject(model, loader.ToOptions(&details, []func(*loader.Options){configure}), details)
 	}
 	log.reportUnset(project)
+	if err != nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx) // no fault of a file
+	}
 	if err != nil {
 		return nil, cmp.Or(errors.Join(s.errs...), s.locate(err)) // an empty value is the likely cause
 	}
 	if project = s.selectServices(project); len(project.Services) == 0 {
-		return nil, fmt.Errorf("%s: no service is enabled", s.names[0])
+		return nil, faultAt(s.names[0], 0, errors.New("no service is enabled"))
 	}
 	s.checkKeys(namesInUse(project), model, "", nil)
 	s.mounts = map[string]map[string][]string{}
@@ -111,7 +115,7 @@ func (s *sources) readFiles() error {
 			return ErrNoFile
 		}
 		if path.Dir(s.names[0]) != "." {
-			return fmt.Errorf("COMPOSE_FILE begins with %s: apply the folder of that file, or name the files with -f", s.names[0])
+			return flagtext.Errorf("COMPOSE_FILE begins with %s: apply the folder of that file, or name the files with {Invocation.Files|-f}", s.names[0])
 		}
 	}
 	for _, name := range s.names {
@@ -173,7 +177,7 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 		name := path.Clean(s.insideFolder(s.localPath(filepath.ToSlash(f.Path))))
 		text, err := s.readEnvFile(name)
 		if err != nil && (bool(f.Required) || !errors.Is(err, fs.ErrNotExist)) {
-			s.fail(at, "%v", err)
+			s.fail(at, "%w", err)
 			return service
 		}
 		if f.Format == "" {
@@ -195,11 +199,11 @@ func (s *sources) readEnvFile(name string) ([]byte, error) {
 	if s.isNamedEnvFile(name) {
 		read = s.readOutside
 	} else if err := s.checkInside(name); err != nil {
-		return nil, fmt.Errorf("%w: to allow that file, name it with --env-file", err)
+		return nil, flagtext.Errorf("%w: to allow that file, name it with {Invocation.EnvFile|--env-file}", err)
 	}
 	text, err := read(name)
 	if lines := bytes.TrimSpace(text); bytes.ContainsRune(lines, '\r') && !bytes.ContainsRune(lines, '\n') {
-		return nil, fmt.Errorf("%s: line 1: the lines end with CR alone: save the file with LF or CRLF", name)
+		return nil, faultAt(name, 1, errors.New("the lines end with CR alone: save the file with LF or CRLF"))
 	}
 	return text, err
 }

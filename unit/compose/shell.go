@@ -22,6 +22,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 )
 
 // environment has the variables of a project. Invocation.Env wins over the shell, and the shell over .env.
@@ -54,13 +55,13 @@ func newEnvironment(i Invocation, folder string) (environment, error) {
 	for _, entry := range i.Env {
 		name, value, hasValue := strings.Cut(entry, "=")
 		if !variableName.MatchString(name) {
-			return e, errors.New("--env takes NAME or NAME=VALUE, with a name of letters, digits and _")
+			return e, flagtext.Errorf("{Invocation.Env|--env} takes NAME or NAME=VALUE, with a name of letters, digits and _")
 		}
 		if !hasValue {
 			value, hasValue = e.shell[name]
 		}
 		if !hasValue {
-			return e, fmt.Errorf("--env %s: the shell has no such variable: export it, or write %[1]s=VALUE", name)
+			return e, flagtext.Errorf("{Invocation.Env|--env} %s: the shell has no such variable: export it, or write %[1]s=VALUE", name)
 		}
 		e.given[name] = value
 	}
@@ -100,7 +101,7 @@ func (s *sources) readVariables() (err error) {
 		}
 	}
 	if s.written, err = parse(ownFirst(s.variable)); err != nil {
-		return fmt.Errorf("%s: %w", s.dotEnv(), err)
+		return faultAt(s.dotEnv(), 0, err)
 	}
 	inOtherShell, _ := parse(ownFirst(func(string) (string, bool) { return "\x01", true })) // the text is valid
 	s.derived = map[string]bool{}
@@ -115,7 +116,7 @@ func (s *sources) readVariables() (err error) {
 		return value, isSet
 	})
 	if err != nil {
-		return fmt.Errorf("%s: %w", s.dotEnv(), err)
+		return faultAt(s.dotEnv(), 0, err)
 	}
 	for name, value := range inThisShell {
 		if preferred, ok := s.fromCaller(name); ok {
@@ -150,7 +151,7 @@ func (s *sources) dotEnv() string { return cmp.Or(s.invocation.EnvFile, ".env") 
 func (s *sources) readDotEnv() ([]byte, error) {
 	if named := s.invocation.EnvFile; named != "" {
 		if _, err := os.Stat(named); err != nil {
-			return nil, fmt.Errorf("--env-file: %w", err)
+			return nil, flagtext.Errorf("{Invocation.EnvFile|--env-file}: %w", err)
 		}
 		file, err := filepath.Abs(named)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/compose"
 )
@@ -118,7 +119,7 @@ func TestOnlyTheUserCanNameAnEnvFileOutsideTheFolder(t *testing.T) {
 		filepath.Join(top, "other.env"): "env_file: .env is a link to ../shared.env",
 		filepath.Join(top, "no.env"):    "--env-file: stat ",
 	} {
-		if _, err := load(file); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := load(file); err == nil || !strings.Contains(flagtext.Of(err), want) || strings.Contains(err.Error(), "--") {
 			t.Errorf("with %q: got %v, want %s", file, err, want)
 		}
 	}

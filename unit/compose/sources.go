@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/yamllimit"
+	"github.com/strakeproject/strake/unit"
 )
 
 // sources are the files of a project. The loader forgets lines and reads any path, so sources keeps the
@@ -50,10 +51,32 @@ func (s *sources) warn(at []string, format string, args ...any) {
 }
 
 func (s *sources) fail(at []string, format string, args ...any) {
-	text := s.where(at...) + ": " + fmt.Sprintf(format, args...)
-	if !slices.ContainsFunc(s.errs, func(err error) bool { return err.Error() == text }) {
-		s.errs = append(s.errs, errors.New(text))
+	fault := s.faultAtKey(at, fmt.Errorf(format, args...))
+	if !slices.ContainsFunc(s.errs, func(err error) bool { return err.Error() == fault.Error() }) {
+		s.errs = append(s.errs, fault)
 	}
+}
+
+// faultAtKey returns an error that begins with the result of where.
+func (s *sources) faultAtKey(at []string, reason error) error {
+	file, line := s.position(at)
+	return &unit.FileError{File: file, Line: line, Err: fmt.Errorf("%s: %w", s.where(at...), reason)}
+}
+
+// faultAt returns an error that begins with a file, and with a line unless that is 0. The parser of YAML names its own line.
+func faultAt(file string, line int, reason error) error {
+	fault := &unit.FileError{File: file, Line: line, Err: fmt.Errorf("%s: %w", formatPosition(file, line), reason)}
+	if syntax, ok := errors.AsType[*yaml.LoadError](reason); ok && line == 0 {
+		fault.Line = syntax.Mark.Line
+	}
+	return fault
+}
+
+func formatPosition(file string, line int) string {
+	if line == 0 {
+		return file
+	}
+	return fmt.Sprintf("%s: line %d", file, line)
 }
 
 // read adds a file, and the files that it names. Their paths are relative to base.
@@ -70,7 +93,7 @@ func (s *sources) read(name, base string) error {
 		return err
 	}
 	if err := yamllimit.Check(text); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+		return faultAt(name, 0, err)
 	}
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var root yaml.Node
@@ -81,7 +104,7 @@ func (s *sources) read(name, base string) error {
 			err = root.Decode(&values) // refuses the anchors that would lead lookup in a circle
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w%s", name, err, invisibleCause(text, err))
+			return faultAt(name, 0, fmt.Errorf("%w%s", err, invisibleCause(text, err)))
 		}
 		s.documents = append(s.documents, document{name, root.Content[0]})
 		if err := s.readReferences(document{name, root.Content[0]}, base); err != nil {
@@ -126,7 +149,7 @@ func (s *sources) readReferences(d document, base string) (err error) {
 			failed = read(path.Join(base, name))
 		}
 		if failed != nil && err == nil {
-			err = fmt.Errorf("%s: line %d: %w", d.file, n.Line, failed)
+			err = faultAt(d.file, n.Line, failed)
 		}
 	}
 	check := func(name string) error {
@@ -139,7 +162,7 @@ func (s *sources) readReferences(d document, base string) (err error) {
 			files = items(item)
 		}
 		if n := child(item, "project_directory"); n != nil {
-			return fmt.Errorf("%s: line %d: include.project_directory: %s", d.file, n.Line, noMapping)
+			return faultAt(d.file, n.Line, errors.New("include.project_directory: "+noMapping))
 		}
 		for _, n := range items(child(item, "env_file")) {
 			follow(n, check)
@@ -221,17 +244,25 @@ func child(n *yaml.Node, key string) *yaml.Node {
 	return value
 }
 
-// where returns "compose.yaml: line 7: service db: ports". Of several files with the key, it names the last.
-func (s *sources) where(at ...string) string {
-	place, best := s.names[0], 1
+// position returns the file and the line of a key. Of several files with the key, it takes the last.
+func (s *sources) position(at []string) (file string, line int) {
+	file, best := s.names[0], 1
 	for _, d := range s.documents {
 		for n, depth := d.root, 1; n != nil && depth <= len(at); depth++ {
-			var line int
-			if n, line = lookup(n, at[depth-1]); n != nil && (depth > best || depth == best && depth != 2) {
-				place, best = fmt.Sprintf("%s: line %d", d.file, line), depth
+			var found int
+			if n, found = lookup(n, at[depth-1]); n != nil && (depth > best || depth == best && depth != 2) {
+				file = d.file
+				line = found
+				best = depth
 			}
 		}
 	}
+	return file, line
+}
+
+// where returns "compose.yaml: line 7: service db: ports".
+func (s *sources) where(at ...string) string {
+	place := formatPosition(s.position(at))
 	if len(at) > 1 && slices.Contains(collections, at[0]) {
 		place, at = place+": "+strings.TrimSuffix(at[0], "s")+" "+at[1], at[2:]
 	}
@@ -296,7 +327,7 @@ func (s *sources) locate(err error) error {
 	} else if strings.HasSuffix(text, " false schema") {
 		text = "Compose has no such key"
 	}
-	return errors.New(s.where(at...) + ": " + text)
+	return s.faultAtKey(at, errors.New(text))
 }
 
 // relative removes the path of the folder from a text.

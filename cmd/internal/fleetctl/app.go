@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/api"
@@ -79,12 +80,23 @@ type app struct {
 
 // say prints a line to stdout.
 func (a *app) say(format string, args ...any) {
-	fmt.Fprintln(a.out, terminal.Text(fmt.Sprintf(format, args...)))
+	fmt.Fprintln(a.out, formatLine(format, args...))
 }
 
 // note prints a line to stderr.
 func (a *app) note(format string, args ...any) {
-	fmt.Fprintln(a.err, terminal.Text(fmt.Sprintf(format, args...)))
+	fmt.Fprintln(a.err, formatLine(format, args...))
+}
+
+// formatLine is fmt.Sprintf for a terminal. It gives the errors of the library their texts with flags.
+func formatLine(format string, args ...any) string {
+	text := fmt.Sprintf(format, args...)
+	for _, arg := range args {
+		if err, ok := arg.(error); ok {
+			text = strings.Replace(text, err.Error(), flagtext.Of(err), 1)
+		}
+	}
+	return terminal.Text(text)
 }
 
 // logf prints a line with time and level to stderr.

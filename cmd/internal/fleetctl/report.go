@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -176,7 +177,7 @@ func (a *app) describe(ctx context.Context, err error) string {
 	}
 	e, ok := errors.AsType[*deploy.UnitError](err)
 	if !ok || e.Verdict.Machine == "" {
-		return err.Error()
+		return flagtext.Of(err)
 	}
 	shown := *e
 	if result := e.Verdict.Result; result != "" {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/internal/gitcommit"
 	"github.com/strakeproject/strake/unit"
@@ -54,7 +55,7 @@ func Read(ctx context.Context, dir string, o Options) (Dir, error) {
 	case o.Compose != nil && *o.Compose:
 		return readProject(ctx, dir, o)
 	case hasFiles && o.Compose != nil:
-		return Dir{}, errors.New("--no-compose contradicts the Compose file on the command line")
+		return Dir{}, flagtext.Errorf("{Options.Compose is false, but a Compose file is named|--no-compose contradicts the Compose file on the command line}")
 	case hasFiles:
 		d, err := readProject(ctx, dir, o)
 		d.skipUnitFiles()

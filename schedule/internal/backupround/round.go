@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -27,7 +28,7 @@ import (
 const minPause, maxPause = 50 * time.Millisecond, time.Second / 2
 
 // ErrOff means that the cluster has no repository, or only reads it.
-var ErrOff = errors.New("the cluster makes no backups, see: strake backup --help")
+var ErrOff = errkind.Conflict(errors.New("the cluster makes no backups, see: strake backup --help"))
 
 // Progress is the state of a round. The API sends it as JSON.
 type Progress struct {
@@ -127,7 +128,7 @@ func Wait(ctx context.Context, withTests bool, read func() (Progress, error), re
 	for shown := ""; ; {
 		p, err := read()
 		if err != nil {
-			return err
+			return errkind.WithLastCause(ctx, err, shown)
 		}
 		if len(p.Waiting) == 0 {
 			return p.err()
@@ -138,7 +139,7 @@ func Wait(ctx context.Context, withTests bool, read func() (Progress, error), re
 		}
 		shown = step
 		if err := wait.Sleep(ctx, min(max(time.Since(begin)/20, minPause), maxPause)); err != nil {
-			return err
+			return errkind.WithLastCause(ctx, err, shown)
 		}
 	}
 }

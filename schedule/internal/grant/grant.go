@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 )
 
 const (
@@ -120,7 +121,7 @@ func (l *List) Add(ctx context.Context, name string, role api.Role, author strin
 		case !role.Allows(api.RoleRead):
 			return nil, fmt.Errorf("the role %q is not read, operate or admin", role)
 		case slices.ContainsFunc(all, func(g Grant) bool { return g.Name == name }):
-			return nil, fmt.Errorf("the grant %s exists: remove it first, or choose another name", name)
+			return nil, errkind.Conflict(fmt.Errorf("the grant %s exists: remove it first, or choose another name", name))
 		case len(all) >= maxGrants:
 			return nil, fmt.Errorf("the cluster has %d grants: remove one first", maxGrants)
 		}
@@ -133,7 +134,7 @@ func (l *List) Remove(ctx context.Context, name string) error {
 	return l.update(ctx, func(all []Grant) ([]Grant, error) {
 		i := slices.IndexFunc(all, func(g Grant) bool { return g.Name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("the grant %s does not exist, see strake grant list", name)
+			return nil, errkind.NotFound(fmt.Errorf("the grant %s does not exist, see strake grant list", name))
 		}
 		return slices.Delete(all, i, i+1), nil
 	})

@@ -64,9 +64,9 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 	case isOutside && (q.Cause == record.MoveFailover || q.Kept != ""):
 		return m, invalid.Errorf("volume %s is not in a pool, so only its backups can replace it, see: fleetctl volume points %[1]s", q.Volume)
 	case isOutside && l.Coverage(rec) != CoveredInPlace:
-		return m, invalid.Errorf("volume %s gets no backups. For earlier ones, use restore with --to", q.Volume)
+		return m, invalid.WithFlagf("volume %s gets no backups. For earlier ones, use restore with {a directory|--to}", q.Volume)
 	case isOutside && !rec.Binds():
-		return m, invalid.Errorf("volume %s belongs to a global unit: use restore with --to, and then fleetctl volume import", q.Volume)
+		return m, invalid.WithFlagf("volume %s belongs to a global unit: use restore with {a directory|--to}, and then fleetctl volume import", q.Volume)
 	case q.Dir != "":
 		to := cmp.Or(q.To, kept.Machine, l.readerOfBackups(g, q.From))
 		m = record.Move{Cause: record.MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
@@ -80,7 +80,7 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 			err = invalid.Errorf("%w. %s, or add a machine", err, MendingOf(err))
 		}
 		if err == nil && m.Group.ID == "" && q.Kept != "" {
-			err = invalid.Errorf("the units of volume %s have further volumes on %s, which the kept data lacks: use restore with --to", q.Volume, l.MachineName(q.From))
+			err = invalid.WithFlagf("the units of volume %s have further volumes on %s, which the kept data lacks: use restore with {a directory|--to}", q.Volume, l.MachineName(q.From))
 		}
 		if err == nil && m.Group.ID == "" {
 			m.Skipped = l.skippedVolumes(m)

@@ -156,7 +156,7 @@ func (l *Layout) checkSource(q record.Recovery, p record.VolumePair) error {
 	case !q.At.IsZero() && l.Repository.Address == "":
 		return invalid.Errorf("the cluster has no backups, see: strake backup --help")
 	case q.At.IsZero() && !l.IsUp(p.Machine):
-		return invalid.Errorf("volume %s is on %s, which is out of reach. To take its latest backup, add --at 0s", p.From, l.MachineName(p.Machine))
+		return invalid.WithFlagf("volume %s is on %s, which is out of reach. To take its latest backup, {ask for the present time|add --at 0s}", p.From, l.MachineName(p.Machine))
 	}
 	return l.checkPlain(from)
 }

@@ -49,7 +49,7 @@ func (r *Registry) RemoveLoadedImage(ctx context.Context, name string) error {
 		return err
 	}
 	if !exists {
-		return invalid.Errorf("no loaded image has the name %q, see: fleetctl image list", name)
+		return invalid.NotFoundf("no loaded image has the name %q, see: fleetctl image list", name)
 	}
 	return r.delete(ctx, r.loadedKey(name), kv.DeleteOptions{})
 }

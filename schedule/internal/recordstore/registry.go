@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -93,9 +94,9 @@ func New(store kv.Store, cfg Config) *Registry {
 // Errors for errors.Is. A call that returns one of them had no effect.
 var (
 	// ErrUnitNotFound: no unit has that name.
-	ErrUnitNotFound = errors.New("unit does not exist")
+	ErrUnitNotFound = errkind.NotFound(errors.New("unit does not exist"))
 	// ErrUnitExists: another unit has that name.
-	ErrUnitExists = errors.New("unit already exists")
+	ErrUnitExists = errkind.Conflict(errors.New("unit already exists"))
 	// ErrScheduled: the unit is already scheduled to a machine. Unschedule it first.
 	ErrScheduled = errors.New("unit is already scheduled")
 	// ErrNotScheduled: the unit is not scheduled to the machine given in the call.

@@ -197,7 +197,7 @@ func (r *Registry) RollBack(ctx context.Context, q record.Rollback, author strin
 // planRollback adds the release of a rollback to a draft.
 func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback, author string) (plan record.RollbackPlan, w *wayBack, err error) {
 	if d.Present().Number == 0 {
-		return plan, nil, invalid.Errorf("application %q does not exist", d.Application)
+		return plan, nil, invalid.NotFoundf("application %q does not exist", d.Application)
 	}
 	if err := d.checkSeen(q.Seen); err != nil {
 		return plan, nil, err

@@ -167,9 +167,9 @@ func (r *Registry) RemoveSecret(ctx context.Context, name string) error {
 	}
 	switch i := slices.IndexFunc(all, func(s record.SecretUse) bool { return s.Name == name }); {
 	case i < 0:
-		return invalid.Errorf("secret %s does not exist", name)
+		return invalid.NotFoundf("secret %s does not exist", name)
 	case len(all[i].Units) > 0:
-		return invalid.Errorf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
+		return invalid.Conflictf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
 	}
 	return r.delete(ctx, r.keys.key(secretsDir, name), kv.DeleteOptions{})
 }
@@ -201,7 +201,7 @@ func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
 		return nil, &record.InvalidError{Err: err}
 	}
 	if !r.hasSecretKey() {
-		return nil, invalid.Errorf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
+		return nil, invalid.WithFlagf("secrets are disabled: {the server needs a registry.Config.SecretKey|fleetd needs a --secret-key-file} with at least %d characters", minSecretKey)
 	}
 	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet secret "+name, 32)
 	if err != nil {

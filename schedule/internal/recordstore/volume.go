@@ -177,7 +177,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 			continue
 		}
 		if _, up := l.Machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != record.Inactive) {
-			return invalid.Errorf("volume %s is in use: unload or destroy %s first", name, m.Name)
+			return invalid.Conflictf("volume %s is in use: unload or destroy %s first", name, m.Name)
 		}
 		if m.Pinned == machine {
 			pinned = append(pinned, m.Name)
@@ -189,7 +189,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 	_, err = r.updateVolume(ctx, name, func(copies []record.Volume) ([]record.Volume, error) {
 		i := slices.IndexFunc(copies, func(c record.Volume) bool { return c.Machine == machine })
 		if i < 0 {
-			return nil, invalid.Errorf("machine %s has no volume %s", l.MachineName(machine), name)
+			return nil, invalid.NotFoundf("machine %s has no volume %s", l.MachineName(machine), name)
 		}
 		for _, unit := range pinned {
 			if err := r.delete(ctx, r.keys.pin(unit), kv.DeleteOptions{}); err != nil {

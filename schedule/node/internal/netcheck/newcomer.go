@@ -22,6 +22,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/kv/trust"
@@ -65,7 +66,8 @@ var (
 		"Upgrade all its machines to version 0.4.0 first, or join with the version that it runs")
 )
 
-const vpnAdvice = "put all machines into one VPN, and give each its address there with --address"
+// vpnAdvice is a part of a format for flagtext.Errorf.
+const vpnAdvice = "put all machines into one VPN, and give each its address there with {Config.Self.Addr|--address}"
 
 // check is one call of Newcomer.Check.
 type check struct {
@@ -253,11 +255,11 @@ func (c *check) errUnreachable(m trust.Machine, closed []uint16) error {
 	if len(closed) < len(c.Ports) {
 		return fmt.Errorf("this machine cannot reach %s of %s (%s)\nOpen %[1]s in the firewall of %[3]s, also at its provider", tcpPorts(closed), m.Name, m.Addr)
 	}
-	advice := "If a firewall is in the way, open " + tcpPorts(closed) + " there. Otherwise " + vpnAdvice
+	advice := flagtext.Errorf("If a firewall is in the way, open %s there. Otherwise "+vpnAdvice, tcpPorts(closed))
 	if m == c.cluster.Inviter { // it has answered at another address
-		advice = "If " + m.Name + " is behind 1:1 NAT, it must enter its cluster with --advertise-address. Otherwise " + vpnAdvice
+		advice = flagtext.Errorf("If %s is behind 1:1 NAT, it must enter its cluster with {Config.Advertise|--advertise-address}. Otherwise "+vpnAdvice, m.Name)
 	}
-	return fmt.Errorf("this machine cannot reach %s, the address of %s in the cluster\n%s", m.Addr, m.Name, advice)
+	return fmt.Errorf("this machine cannot reach %s, the address of %s in the cluster\n%w", m.Addr, m.Name, advice)
 }
 
 func (c *check) judgeCallBack(closed []uint16) error {
@@ -267,11 +269,11 @@ func (c *check) judgeCallBack(closed []uint16) error {
 	case len(closed) == 0:
 		return nil
 	case len(closed) == len(c.Ports) && source != c.Self.Addr:
-		return fmt.Errorf("%s cannot reach this machine at %s, and sees it as %s\n"+
-			"If %[3]s leads to this machine (1:1 NAT), add: --advertise-address %[3]s\nOtherwise %[4]s", inviter, c.Self.Addr, source, vpnAdvice)
+		return flagtext.Errorf("%s cannot reach this machine at %s, and sees it as %s\n"+
+			"If %[3]s leads to this machine (1:1 NAT), {set Config.Advertise to|add: --advertise-address} %[3]s\nOtherwise "+vpnAdvice, inviter, c.Self.Addr, source)
 	case c.Local != c.Self.Addr:
-		return fmt.Errorf("%s cannot reach %s of this machine at %s\n"+
-			"If that address has 1:1 NAT, open %[2]s at your provider. Otherwise %[4]s", inviter, tcpPorts(closed), c.Self.Addr, vpnAdvice)
+		return flagtext.Errorf("%s cannot reach %s of this machine at %s\n"+
+			"If that address has 1:1 NAT, open %[2]s at your provider. Otherwise "+vpnAdvice, inviter, tcpPorts(closed), c.Self.Addr)
 	}
 	return fmt.Errorf("%s cannot reach %s of this machine at %s\nOpen %[2]s in the firewall, also at your provider", inviter, tcpPorts(closed), c.Self.Addr)
 }

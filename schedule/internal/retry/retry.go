@@ -1,0 +1,36 @@
+// Package retry decides whether a request that got no response may be sent again.
+package retry
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"net"
+
+	"github.com/strakeproject/strake/schedule/internal/errkind"
+)
+
+// IsUnsent reports whether a request has failed before it had a connection.
+func IsUnsent(err error) bool {
+	failed, isNetwork := errors.AsType[*net.OpError](err)
+	return isNetwork && failed.Op == "dial"
+}
+
+// MarkIfSafe makes the error of a connection match errkind.ErrUnavailable, if a retry can help and does no harm.
+func MarkIfSafe(err error, isIdempotent bool) error {
+	if isTransient(err) && (isIdempotent || IsUnsent(err)) {
+		return errkind.Unavailable(err)
+	}
+	return err
+}
+
+func isTransient(err error) bool {
+	if errors.Is(err, context.Canceled) || errors.Is(err, fs.ErrPermission) {
+		return false
+	}
+	if failed, isNetwork := errors.AsType[*net.OpError](err); isNetwork {
+		return failed.Op != "remote error" // an alert of TLS: the server refuses the certificate
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, context.DeadlineExceeded)
+}
