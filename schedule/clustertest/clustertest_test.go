@@ -11,22 +11,36 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 )
 
-func withDatabase(t *testing.T) *clustertest.Cluster {
+func database(t *testing.T) deploy.Folder {
 	t.Helper()
 	folder, err := deploy.Read(fstest.MapFS{"db.container": {Data: []byte("[Container]\nImage=example.com/db:1\nVolume=rows:/rows\n")}})
 	ok(t, err)
 	folder.SetName("shop")
+	return folder
+}
 
-	cluster := clustertest.New(t)
-	plan, err := deploy.NewPlan(t.Context(), cluster.Client, folder, deploy.PlanOptions{})
+func withDatabase(t *testing.T) *clustertest.Cluster {
+	t.Helper()
+	c := clustertest.New(t)
+	plan, err := deploy.NewPlan(t.Context(), c.Client, database(t), deploy.PlanOptions{})
 	ok(t, err)
-	err = plan.Apply(t.Context(), cluster.Client, deploy.WaitOptions{})
-	ok(t, err)
-	running := cluster.Runner.Running()
-	if got, want := fmt.Sprint(running), "[db.container]"; got != want {
-		t.Fatalf("got the units %s, want %s", got, want)
-	}
-	return cluster
+	ok(t, plan.Apply(t.Context(), c.Client, deploy.WaitOptions{}))
+	return c
+}
+
+func TestADeployedUnitRuns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		folder := database(t)
+		cluster := clustertest.New(t)
+		plan, err := deploy.NewPlan(t.Context(), cluster.Client, folder, deploy.PlanOptions{})
+		ok(t, err)
+		err = plan.Apply(t.Context(), cluster.Client, deploy.WaitOptions{})
+		ok(t, err)
+		running := cluster.Runner.Running()
+		if got, want := fmt.Sprint(running), "[db.container]"; got != want {
+			t.Errorf("got the units %s, want %s", got, want)
+		}
+	})
 }
 
 func TestBackupsSucceedOrFailOnRequest(t *testing.T) {
