@@ -190,7 +190,7 @@ func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 	return errors.Join(err, node.Close(context.WithoutCancel(ctx)))
 }
 
-// BackupFile is like Backup, but writes a file, which appears only when it is complete. It needs
+// BackupFile is like Backup, but writes a file of mode 600, which appears only when it is complete. It needs
 // space for a temporary copy in the directory of the file.
 func BackupFile(ctx context.Context, from, file string) error {
 	tmp, err := os.MkdirTemp(filepath.Dir(file), ".backup-")
@@ -201,7 +201,7 @@ func BackupFile(ctx context.Context, from, file string) error {
 	return atomicfile.WriteFunc(file, func(out io.Writer) error {
 		w := bufio.NewWriterSize(out, 1<<20)
 		return errors.Join(Backup(ctx, from, tmp, w), w.Flush())
-	}, atomicfile.Options{Mode: 0o666, Umask: true, Sync: true})
+	}, atomicfile.Options{Mode: 0o600, Sync: true})
 }
 
 // Restore creates a member in to.DataDir from a backup. As with CopyDir, it is the only member

@@ -136,6 +136,9 @@ func TestABackupFileIsRestoredUnderAnotherName(t *testing.T) {
 	if stderr, err := etcdctl(t, "backup", "--data-dir", data, "--backup-file", file); err != nil {
 		t.Fatalf("backup: %v, %s", err, stderr)
 	}
+	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("got %v and %v, want a backup that only its owner reads", info, err)
+	}
 	peer := freeURL(t)
 	args := []string{"--data-dir", restored, "--name", "n1", "--initial-advertise-peer-urls", peer}
 	if stderr, err := etcdctl(t, append([]string{"restore", "--backup-file", file}, args...)...); err != nil {
