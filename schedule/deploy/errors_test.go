@@ -29,8 +29,7 @@ var (
 // printed returns an error as fleetctl prints it. The test fails if an importer would see a flag.
 func printed(t *testing.T, err error) string {
 	t.Helper()
-	isStoredText := errors.Is(err, api.ErrMoveFailed) // the record of a move has only the words for an operator
-	if !isStoredText && programsOnly.MatchString(wholeCommand.ReplaceAllString(err.Error(), "")) {
+	if programsOnly.MatchString(wholeCommand.ReplaceAllString(err.Error(), "")) {
 		t.Errorf("got %q, want a text without the flags and the prefix of fleetctl", err)
 	}
 	return flagtext.Of(err)
