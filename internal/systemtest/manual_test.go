@@ -85,7 +85,7 @@ func TestGoBlocksOfAllPagesQuoteCodeThatTestsRun(t *testing.T) {
 	}
 }
 
-// codeThatTestsRun returns the Examples that check their output, and each main.go whose main_test.go calls
+// codeThatTestsRun returns the Examples that check their output, the tests below examples/, and each main.go whose main_test.go calls
 // main or builds the program.
 func codeThatTestsRun(t *testing.T) (code []string) {
 	runsProgram := regexp.MustCompile(`\t(go )?main\(\)\n|"go", "build"`)
@@ -93,6 +93,9 @@ func codeThatTestsRun(t *testing.T) (code []string) {
 	for name, text := range files {
 		if path.Base(name) == "main_test.go" && runsProgram.MatchString(text) {
 			code = append(code, unindent(files[path.Dir(name)+"/main.go"]))
+		}
+		if strings.HasPrefix(name, "examples/") && strings.HasSuffix(name, "_test.go") {
+			code = append(code, unindent(text))
 		}
 		if !strings.HasSuffix(name, "_test.go") || !strings.Contains(text, "\nfunc Example") {
 			continue

@@ -55,6 +55,7 @@ func start(t testing.TB, hold func() error) *server {
 	dir := t.TempDir()
 	m := must(member.Open(t.Context(), member.Config{
 		DataDir: dir, HeartbeatInterval: 20 * time.Millisecond, ElectionTimeout: 100 * time.Millisecond, HoldLevel: hold,
+		PeerListeners: []net.Listener{must(net.Listen("tcp", "127.0.0.1:0"))},
 	}))
 	if <-m.Ready(); hold == nil {
 		must(0, m.WaitLevel(t.Context(), kv.V3Level))
