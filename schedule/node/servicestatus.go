@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/issuer"
@@ -76,7 +77,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 	}
 	for _, addr := range addrs {
 		if !traffic.HasSubnet(s.Fleet.Machines, addr) {
-			return fmt.Errorf("%s is in the subnet of no machine: for an address that your provider routes, use --all-machines, see docs/sites.md", addr)
+			return flagtext.Errorf("%s is in the subnet of no machine: for an address that your provider routes, {serve on all machines|use --all-machines}, see docs/sites.md", addr)
 		}
 	}
 	return nil
@@ -97,7 +98,7 @@ func (s Status) ServiceRows() (all []page.Service) {
 				text = fmt.Sprintf("%s:%d", s.Fleet.MachineName(b.Machine), b.Addr.Port())
 			}
 			if b.Standby {
-				text += " (standby)"
+				text += " (in reserve)"
 			}
 			row.Backends = append(row.Backends, text)
 		}
