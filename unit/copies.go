@@ -47,7 +47,7 @@ func (r *optionReader) failover(o *Options) {
 		case o.Copies < 2:
 			r.fail(v, "needs Copies=2 or more in the same file")
 		case r.escapesKill() != "":
-			r.warn(v.key, v.line, "Failover cannot kill all processes of this unit, so a slow stop may overlap with the next copy: "+r.escapesKill())
+			r.warn(v.key, v.line, "Failover cannot kill all processes of this unit, so a slow stop may overlap with the next run: "+r.escapesKill())
 		}
 	}
 }

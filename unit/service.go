@@ -176,7 +176,7 @@ func (r *optionReader) atMostOnce(o *Options) {
 		r.fail(last, "works only in a .service, .container, .pod or .kube file")
 	}
 	if why := r.escapesKill(); why != "" {
-		r.warn(last.key, last.line, "AtMostOnce cannot kill all processes of this unit, so a slow stop may overlap with the next copy: "+why)
+		r.warn(last.key, last.line, "AtMostOnce cannot kill all processes of this unit, so a slow stop may overlap with the next run: "+why)
 	}
 }
 

@@ -88,7 +88,7 @@ func printStatus(s node.Status) {
 	}
 	apptable.PrintJobs(table, jobs)
 	if len(s.Services) > 0 {
-		fmt.Fprintln(table, "\nSERVICE\tHOLDER\tCERTIFICATE\tBACKENDS")
+		fmt.Fprintln(table, "\nSERVICE\tSERVED BY\tCERTIFICATE\tBACKENDS")
 	}
 	for _, row := range s.ServiceRows() {
 		backends := cmp.Or(strings.Join(row.Backends, ", "), "none")

@@ -58,7 +58,7 @@ var (
 	// ErrHasQuorum means that the store works. Use [Node.Remove].
 	ErrHasQuorum = errors.New("the store has a quorum")
 	// ErrNoData means that no survivor has a copy of the store. Use [Restore].
-	ErrNoData = errors.New("no machine in reach has a copy of the store")
+	ErrNoData = errors.New("no machine in reach has the database of a member")
 	// ErrRemoved means that the other machines no longer trust this one. It must join as a new machine.
 	ErrRemoved = errors.New("this machine was removed from the cluster")
 )

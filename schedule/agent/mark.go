@@ -282,7 +282,7 @@ func (m *marks) markLeft(ctx context.Context, move record.Move) error {
 			err = m.marker.MarkVolume(ctx, place, epoch.Left(move.To))
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
-			m.log.Warn("failed to mark an unused copy", "volume", c.Name, "err", err)
+			m.log.Warn("failed to mark an old copy", "volume", c.Name, "err", err)
 		}
 		return nil
 	})

@@ -30,7 +30,7 @@ func leaseSoleWriter(next, stored record.Unit) safeDefault {
 		return solewriter.Volume(next, append(parseUnits(folder), replicas...)) == ""
 	}
 	if stored.File != nil {
-		d.note = "it writes the network volume " + volume + ", so it gets AtMostOnce=yes, and stops without a quorum; if two copies may write at once, set AtMostOnce=no"
+		d.note = "it writes the network volume " + volume + ", so it gets AtMostOnce=yes, and stops without a quorum; if two runs may write at once, set AtMostOnce=no"
 	}
 	return d
 }

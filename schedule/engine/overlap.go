@@ -100,7 +100,7 @@ func (r *rollouts) removeGuests(ctx context.Context) (unfinished bool) {
 			continue
 		}
 		if err := r.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
-			r.log.Warn("second copy of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
+			r.log.Warn("second run of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
 			r.continueAt(time.Now().Add(r.interval))
 			unfinished = true
 		}
@@ -154,7 +154,7 @@ func (r *rollouts) moveForRollout(ctx context.Context, u record.Unit) (m record.
 	all := slices.Clone(r.units)
 	all[slices.IndexFunc(all, func(other record.Unit) bool { return other.Name == u.Name })] = next
 	if m.To, m.Ports = r.relocate(m, r.cache.LayoutOf(all), func(string) bool { return true }); m.To == "" {
-		return m, "no other machine can take a second copy", nil
+		return m, "no other machine can take a second run", nil
 	}
 	return m, "", nil
 }

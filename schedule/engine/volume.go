@@ -105,7 +105,7 @@ func (r *rollouts) awaitCopy(m record.Move, w *phaseWatch) record.Move {
 	case m.Done:
 		return succeed(m)
 	case r.isPast(w.begin.Add(taskLimit)):
-		return fail(m, fmt.Sprintf("the copy has made no progress for %v", taskLimit))
+		return fail(m, fmt.Sprintf("the transfer has made no progress for %v", taskLimit))
 	}
 	return m
 }

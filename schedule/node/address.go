@@ -206,5 +206,5 @@ func (c *Client) checkOriginal(ctx context.Context) error {
 	if _, err := c.report(ctx, self); !diagnosis.IsAnswer(err) {
 		return nil
 	}
-	return fmt.Errorf("%w: %s answers at %s, and this host has a copy of its files", ErrOtherMachine, self.Name, self.Addr)
+	return fmt.Errorf("%w: %s answers at %s, and this host is its clone", ErrOtherMachine, self.Name, self.Addr)
 }

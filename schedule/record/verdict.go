@@ -124,7 +124,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	case s.Run.Finishing && !isTimer && state.Hash != hash:
 		return Verdict{Kind: Working, Cause: CauseJob, Reason: "finishes a run with its previous file"}
 	case state.Hash != hash && u.Stored.Leaving != "":
-		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
+		return Verdict{Kind: Starting, Reason: "waits until its old run has stopped"}
 	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Stored.Supplies[s.Machine].Hash != hash.String():
 		return Verdict{Kind: Starting, Code: code.UnitNoImage, Reason: "waits for its images"}
 	case state.Hash != hash:

@@ -129,7 +129,7 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 	}
 	a.say("Volume %s is on %s", v.Name, a.nameColumn(ctx, to[0]))
 	for _, v := range left {
-		a.say("An unused copy stays on %s: %s", a.where(ctx, v), location(v))
+		a.say("An old copy stays on %s: %s", a.where(ctx, v), location(v))
 	}
 	return a.failEach(ctx, "Error waiting for units", err)
 }

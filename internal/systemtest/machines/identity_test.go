@@ -89,7 +89,7 @@ $ eventually strake status`)
 	transcript(t, clone, `
 $ sysctl -q net.ipv4.ip_nonlocal_bind=1 && base64 -d disk | tar -xz --overwrite -C / && cp strake /usr/bin && systemctl daemon-reload && systemctl start strake
 $ ! strake status
-^Problem: this host is a copy of m2, which runs at 10.77.0.2
+^Problem: this host is a clone of m2, which runs at 10.77.0.2
 $ sleep 12 && ! strake leave && systemctl is-active strake && test -z "$(podman ps -aq)" && ! ss -ltn | grep ':2380 '
 m2 answers at 10.77.0.2
 $ strake leave --force >out && cat out && ! grep 'strake remove' out

@@ -40,8 +40,8 @@ the target needs 136 MiB in /srv, and has 132 MiB free`)
 	run(t, old, "rm "+dropIn+"/grow.conf /srv/shop/big && touch -r /root/stamp /srv/shop && systemctl daemon-reload")
 	transcript(t, m, `
 $ fleetctl volume move systemd-rows m1 && podman volume ls -q --filter label=team=shop
-^An unused copy stays on m2: podman volume systemd-rows$
-^An unused copy stays on m2: /srv/shop$
+^An old copy stays on m2: podman volume systemd-rows$
+^An old copy stays on m2: /srv/shop$
 ^systemd-rows$`)
 	s.on("db", list, want)
 	run(t, m, "fleetctl volume move /srv/shop m2")

@@ -153,7 +153,7 @@ func layoutNotices(l *layout.Layout) (all []record.Finding) {
 				Code:    code.VolumeSplit,
 				Subject: name,
 				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),
-				Advice:  fmt.Sprintf("to keep one copy, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),
+				Advice:  fmt.Sprintf("to keep the data of one machine, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),
 				Problem: len(users) > 1 && !layout.Untied(users[0], users[1], link) && l.Excludes(users[0], users[1], link) == "",
 			})
 		}

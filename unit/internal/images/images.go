@@ -218,7 +218,7 @@ func (s *Store) getPinned(ctx context.Context, use podman.ImageUse, want unit.Im
 	case err == nil:
 		return unit.Image{}, wrongArchitecture(use.Name, architectureOf(image), len(want.IDs) == 0)
 	case isLack && !errors.Is(errPeers, imagearchive.ErrNoSource):
-		lack.Reason += "; the copy from another machine has failed: " + errPeers.Error()
+		lack.Reason += "; the transfer from another machine has failed: " + errPeers.Error()
 	}
 	return unit.Image{}, err
 }

@@ -99,7 +99,7 @@ func (s *Store) replace(ctx context.Context, damaged []layer, use podman.ImageUs
 	for _, l := range damaged {
 		i := slices.IndexFunc(fresh, func(f layer) bool { return f.Digest == l.Digest })
 		if i < 0 {
-			return errors.New("the new copy has other layers")
+			return errors.New("the new image has other layers")
 		}
 		isCheckWrong := fresh[i].check(ctx) != nil // as for a file that the layer names through an absolute link
 		if !isCheckWrong {

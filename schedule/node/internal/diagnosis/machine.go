@@ -191,7 +191,7 @@ func (s Status) addressProblem() record.Finding {
 	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Machine == s.Self && m.Err == nil }) {
 		return record.Finding{
 			Code:    code.MachineCloned,
-			Text:    fmt.Sprintf("this host is a copy of %s, which runs at %s, so it starts nothing", s.Self.Name, s.Self.Addr),
+			Text:    fmt.Sprintf("this host is a clone of %s, which runs at %s, so it starts nothing", s.Self.Name, s.Self.Addr),
 			Advice:  "To make it a machine of its own, run \"strake leave --force\" here, which leaves " + s.Self.Name + " alone.\n  Then give it a new /etc/machine-id and host name, and join.",
 			Problem: true,
 		}
