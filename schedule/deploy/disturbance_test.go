@@ -488,6 +488,41 @@ func TestTheFirstReplicaOfEachReleaseHasItsTrialAlone(t *testing.T) {
 	})
 }
 
+func TestACrashAfterTheFirstTrialTakesTheReleaseBack(t *testing.T) {
+	for _, state := range [][2]string{{"failed", "failed"}, {"activating", "auto-restart"}} {
+		simulate(t, func(w *world) {
+			w.folderName = "shop"
+			w.deploy(fmt.Sprintf(manyWebs, "Environment=V=1\n"))
+			good := w.hashesOfWebs()
+			go func() { // the first instance has passed when the last one has its file
+				for w.hashesOfWebs()[3] == good[3] {
+					time.Sleep(10 * time.Millisecond)
+				}
+				on := w.where("web@1.service")
+				w.locked(func() { w.machines[on].set(w.machines[on].units["web@1.service"], state[0], state[1], "exit-code") })
+			}()
+			_, err := w.apply(files(fmt.Sprintf(manyWebs, "Environment=V=2\n")), deploy.PlanOptions{})
+			w.want(err, "(?s).*web@1.service has crashed after its trial.*")
+			w.want(slices.Equal(w.hashesOfWebs(), good), "true")
+		})
+	}
+}
+
+func TestAnApplyThatEndsEarlyNamesItsLastCause(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.folderName = "shop"
+		w.deploy(fmt.Sprintf(manyWebs, "Environment=V=1\n"))
+		folder, err := deploy.Read(files(fmt.Sprintf(manyWebs, "Environment=V=2\n")))
+		w.ok(err)
+		plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{Application: "shop"})
+		w.ok(err)
+		ctx, cancel := context.WithTimeout(w.Context(), 2*time.Second)
+		defer cancel()
+		err = plan.Apply(ctx, w.client, deploy.WaitOptions{})
+		w.want(err.Error(), "context deadline exceeded; last cause: the rollout of web@.*")
+	})
+}
+
 func (w *world) hashesOfWebs() (all []unit.Hash) {
 	for i := range 4 {
 		u, err := w.reg.Unit(w.Context(), fmt.Sprintf("web@%d.service", i+1))

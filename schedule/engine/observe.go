@@ -27,6 +27,8 @@ type update struct {
 	sites  siteTrial
 	hash   unit.Hash
 	passed bool
+	// restarts is the count of the unit at its last look in the trial.
+	restarts int
 }
 
 // verdict judges a unit that is not global.
@@ -111,9 +113,33 @@ func (r *rollouts) isProven(u record.Unit, group []record.Unit) bool {
 // hasNextVersion reports whether a complete rollout has brought the other unit the version for which u waits. The files
 // of Compose replicas differ in their numbers, but a release changes them all at once.
 func hasNextVersion(other, u record.Unit) bool {
+	return other.Hash == u.Rollout.New || isReplicaOf(other, u) && other.Rollout.Stored.Index > u.Rollout.Stored.Index
+}
+
+func isReplicaOf(other, u record.Unit) bool {
 	a, b := u.Profile.Compose, other.Profile.Compose
-	isReplica := a.IsSet() && a.Project == b.Project && a.Name == b.Name
-	return other.Hash == u.Rollout.New || isReplica && other.Rollout.Stored.Index > u.Rollout.Stored.Index
+	return a.IsSet() && a.Project == b.Project && a.Name == b.Name
+}
+
+// findRelapse returns the problem of an instance that has passed its trial with the version of u, and has crashed since.
+// The trials of later instances overlap, and would end before their own crashes. A way back goes on all the same.
+func (r *rollouts) findRelapse(u record.Unit, group []record.Unit) (problem string) {
+	if u.Rollout.Stored.IsUndo || r.followsFailure(u) {
+		return ""
+	}
+	for _, other := range group {
+		up := r.updates[unitOnMachine{other.Name, other.Machine}]
+		isComplete := other.Rollout != nil && other.Rollout.State == record.RolloutComplete
+		if up == nil || !up.passed || up.hash != other.Hash || !isComplete || other.DesiredState != record.Launched {
+			continue
+		}
+		v := r.verdict(other.Name)
+		hasCrashed := v.Cause == record.CauseExit || v.Cause == record.CauseRestart || v.Restarts > up.restarts
+		if hasCrashed && other.Move == nil && (other.Hash == u.Rollout.New || isReplicaOf(other, u)) {
+			return other.Name + " has crashed after its trial"
+		}
+	}
+	return ""
 }
 
 // isBack reports whether a unit with a proven file does its work again, although its trial goes on.
@@ -188,6 +214,7 @@ func (r *rollouts) observe(u, next record.Unit, v record.Verdict) (done bool, pr
 		}
 	}
 	var f *trial.Failure
+	up.restarts = v.Restarts
 	up.passed, f = up.Observe(r.now, units, r.continueAt)
 	if f != nil {
 		return false, r.explainFailure(u, next, f)

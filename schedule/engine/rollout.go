@@ -48,7 +48,7 @@ const (
 // part a unit from its data or its group fails before anything stops.
 //
 // The first instance of a group gets its whole trial alone. The trials of later ones overlap: each counts as available
-// as soon as it works.
+// as soon as it works. A crash of an instance that has passed fails those that are still on trial.
 //
 // A rollout stays pending while it would cut a running job short.
 //
@@ -356,6 +356,9 @@ func (r *rollouts) update(ctx context.Context, u record.Unit, group []record.Uni
 	if u.Hash != u.Rollout.New {
 		r.log.Info("unit gets its new file", "unit", u.Name, "hash", u.Rollout.New.Short())
 		return false, r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.New)
+	}
+	if problem := r.findRelapse(u, group); problem != "" {
+		return true, r.failGroup(ctx, u, group, u.Machine, problem)
 	}
 	done, problem := r.observe(u, u, r.verdict(u.Name))
 	if done {
