@@ -42,7 +42,7 @@ func TestHeadersPassUpToTheLimitAndLargerOnesLeaveAReason(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		}
 	}).addr))
-	const limit = `: it may have over 30 KB or 250 lines of headers"`
+	const limit = `it may have over 30 KB or 250 lines of headers"`
 	for _, http2 := range []bool{false, true} {
 		for _, c := range []struct {
 			name, path string
@@ -53,10 +53,10 @@ func TestHeadersPassUpToTheLimitAndLargerOnesLeaveAReason(t *testing.T) {
 			{"a long cookie", "/", headers(1, 30000), "200", `end=-- error=""`},
 			{"a request at both limits", "/", headers(250, 30000), "200", `end=-- error=""`},
 			{"a response at both limits", "/?lines=250&size=30000", nil, "200", `end=-- error=""`},
-			{"a large request", "/", headers(10, 40000), "", `end=PR error="no valid request` + limit},
-			{"a request with many lines", "/", headers(600, 10000), "", `end=PR error="no valid request` + limit},
-			{"a large response", "/?lines=10&size=40000", nil, "502", `end=PH error="no valid response` + limit},
-			{"a response with many lines", "/?lines=300&size=10000", nil, "502", `end=PH error="no valid response` + limit},
+			{"a large request", "/", headers(10, 40000), "", `end=PR error="no valid request: ` + limit},
+			{"a request with many lines", "/", headers(600, 10000), "", `end=PR error="no valid request: ` + limit},
+			{"a large response", "/?lines=10&size=40000", nil, "502", `end=PH error="no valid response: the connection has ended, or ` + limit},
+			{"a response with many lines", "/?lines=300&size=10000", nil, "502", `end=PH error="no valid response: the connection has ended, or ` + limit},
 			{"the unit's own 502", "/own", nil, "502", `end=-- error=""`},
 		} {
 			before := len(m.haproxy.output.String())
