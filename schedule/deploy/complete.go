@@ -215,6 +215,9 @@ func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOp
 		}
 	}
 	explain := func(name string, err error) error {
+		if errors.Is(err, api.ErrUnavailable) { // that is no fault of the file
+			return requestError{err}
+		}
 		return p.units[name].warn("Image", "", "").prefix(requestError{err})
 	}
 	targets, err := askAll(changed, func(u unit.Unit) ([]string, error) {

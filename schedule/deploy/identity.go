@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -187,7 +188,7 @@ func (c cluster) checkStranger(f Folder, o PlanOptions, next []record.Unit) erro
 		application := c.applicationOf(name)
 		if application != "" && !slices.ContainsFunc(byName[application], isContinued) {
 			const text = "the folder shares no unit with the application %s, and would replace all of it: if that is meant, " + setName + " %[1]s; otherwise give the folder another name"
-			return flagtext.Errorf(text, application)
+			return errkind.Conflict(flagtext.Errorf(text, application))
 		}
 	}
 	return nil

@@ -276,7 +276,10 @@ func (p *Plan) watch(ctx context.Context, c *api.Client, committed record.Releas
 		err = errors.Join(err, w.await(going, record.ReleaseSucceeded, watched))
 	}
 	if ctx.Err() != nil {
-		return context.Cause(ctx)
+		if errors.Is(err, context.Cause(ctx)) && !isVerdict(err) { // it has the last cause
+			return err
+		}
+		return errkind.WithLastCause(ctx, context.Cause(ctx), fmt.Sprintf("%s is %s", w.release, w.release.State))
 	}
 	if going.Err() != nil {
 		if isGood, failure := p.explainEnd(ctx, w); !isGood {
@@ -438,5 +441,5 @@ func (w *watcher) awaitWayBack(ctx context.Context, back record.Release) (record
 	if slow != nil {
 		return back, slow.withMachineName(ctx, w.client)
 	}
-	return back, err
+	return back, errkind.WithLastCause(ctx, err, fmt.Sprintf("%s is %s", back, back.State))
 }
