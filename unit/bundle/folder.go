@@ -72,7 +72,7 @@ func ReadFolder(dir fs.FS) ([]Entry, []Skipped, error) {
 			f.fail(s.err)
 		case pod != "" && f.find(pod) == nil:
 			line := slices.IndexFunc(s.File.Options(), func(o unit.Option) bool { return o.Name == "Pod" })
-			f.fail(faultAt(s.Path, s.File.Line(max(line, 0)), fmt.Errorf("Pod=%s: file %[1]s does not exist", pod)))
+			f.fail(faultAt(s.Path, s.File.Line(max(line, 0)), fmt.Errorf("Pod=%s: file %[1]s does not exist", pod))) //nolint:staticcheck // the name of a key
 		default:
 			f.skip(s.Path, "no unit refers to it")
 		}

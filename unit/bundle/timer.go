@@ -30,7 +30,7 @@ func (f *folder) addTimer(job Entry) error {
 			text := strings.Trim(o.Value, `"`)
 			schedule, err := calendar.Parse(text, time.UTC) // the zone of a machine would change in a fail-over
 			if err != nil {
-				return faultAt(file, line, fmt.Errorf("Schedule %q: %w", text, err))
+				return faultAt(file, line, fmt.Errorf("Schedule %q: %w", text, err)) //nolint:staticcheck // the name of a key
 			}
 			times = append(times, schedule.OnCalendar()...)
 			if doubt := doubtAbout(schedule, time.Now()); doubt != "" {
@@ -43,10 +43,10 @@ func (f *folder) addTimer(job Entry) error {
 	}
 	name := unit.Name(job.Name).Stem() + ".timer"
 	if other := f.units[name]; other != nil {
-		return faultAt(file, line, fmt.Errorf("Schedule makes the timer %s, and the folder has %s already: remove one of them", name, other.Path))
+		return faultAt(file, line, fmt.Errorf("Schedule makes the timer %s, and the folder has %s already: remove one of them", name, other.Path)) //nolint:staticcheck // the name of a key
 	}
 	if obstacle := whyNoSchedule(job.Unit); obstacle != "" {
-		return faultAt(file, line, fmt.Errorf("Schedule %s", obstacle))
+		return faultAt(file, line, fmt.Errorf("Schedule %s", obstacle)) //nolint:staticcheck // the name of a key
 	}
 	timer := &source{Source: Source{Name: name, Path: name}, text: timerText(job.Unit, times)}
 	timer.parse(timer.text)
