@@ -155,6 +155,8 @@ func explainWait(waiting string, err error) error {
 var restoreOptions = strings.NewReplacer(
 	"add --partial", "set RestoreOptions.Partial",
 	"add --at", "set RestoreOptions.At",
+	"change --at", "change RestoreOptions.At",
+	"with --at", "with RestoreOptions.At",
 	"with --to", "with RestoreOptions.Dir",
 )
 
