@@ -51,7 +51,8 @@ func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 		// The table of old Go names has packages that are gone.
 		current := regexp.MustCompile(`(?s)\n### Go names\n.*?\n#`).ReplaceAllString(text, "")
 		files := submatches(inRepository, current)
-		for _, link := range submatches(`\]\(([^:)\s]+)\)`, text) {
+		prose := regexp.MustCompile("(?s)```go\n.*?```").ReplaceAllString(text, "") // a generic call looks like a link
+		for _, link := range submatches(`\]\(([^:)\s]+)\)`, prose) {
 			file, anchor, _ := strings.Cut(link, "#")
 			target := name
 			if file != "" {

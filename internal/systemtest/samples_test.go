@@ -136,7 +136,7 @@ func TestTheSampleOfIngressWritesTheConfigurationOfHAProxy(t *testing.T) {
 	}
 	proxy := ingress.NewProxy(cfg)
 	proxy.Set(ingress.Routes{Sites: []ingress.Site{{Name: "shop.example.com", Backends: backends}}})
-	running.Go(func() { _ = proxy.Run(ctx) }) // the wait below fails if it does not work
+	running.Go(func() { proxy.Run(ctx) }) //nolint:errcheck // the wait below fails if it does not work
 
 	err := wait.Until(ctx, func() error {
 		if text, _ := os.ReadFile(dir + "/haproxy.cfg"); !strings.Contains(string(text), "127.0.0.1:8080") {

@@ -89,7 +89,7 @@ func TestSurvivorsGoOnWithoutTheLostMachines(t *testing.T) {
 		deployWeb(t, a, "Prefer=hostname=b")
 		check(errors.Join(a.Close(ctx), b.Close(ctx), c.Close(ctx)))
 		_, err := spare.PlanRecovery(ctx)
-		wantError(t, err, "no machine in reach has a copy")
+		wantError(t, err, "no machine in reach has the database")
 		for _, err := range []error{spare.Backup(ctx, io.Discard), spare.Leave(ctx)} {
 			wantError(t, err, "no quorum")
 		}

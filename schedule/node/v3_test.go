@@ -24,7 +24,9 @@ func TestAMemberLeadsToItsTransactionsAndASpareSaysWhyNot(t *testing.T) {
 		}
 		return err
 	}))
-	if _, err := start(t, config(t, "b"), first).V3(); !errors.Is(err, node.ErrNoMember) {
-		t.Errorf("on the second of two machines: got %v, want ErrNoMember", err)
+	start(t, config(t, "b"), first)
+	start(t, config(t, "c"), first)
+	if _, err := start(t, config(t, "d"), first).V3(); !errors.Is(err, node.ErrNoMember) {
+		t.Errorf("on the fourth machine: got %v, want ErrNoMember", err)
 	}
 }

@@ -117,7 +117,8 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 	await(b, "the card of cellar", `document.querySelector(":target h3").innerText`, func(name string) bool { return name == "cellar" })
 	b.read("cellar drained 10.0.0.1 .*? The drain is complete", `web@1.service launched active \(running\) on attic`)
 	b.click("shop")
-	b.read(`Journal all machines attic cellar \(earlier\) \w+ \d+ [\d:]+ attic web@1.service: Started`)
+	// The program may print its lines before its supervisor reports the start.
+	b.read(`Journal all machines attic cellar \(earlier\) (\w+ \d+ [\d:]+ attic web@1.service: (listening|GET \S+) )*\w+ \d+ [\d:]+ attic web@1.service: Started`)
 	must(0, c.reg.SetMachineState(t.Context(), c.machines[0].ID, schedule.Open))
 	must(0, c.reg.SetMachineState(t.Context(), c.machines[1].ID, schedule.Draining))
 	b.read(`attic web@1.service: listening .* cellar web@1.service: listening`) // the open journal follows the unit
