@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/strakeproject/strake/kv"
@@ -20,7 +21,7 @@ type imageBench struct {
 	kv.Store
 	reg   *recordstore.Registry
 	cache recordstore.ImageCache
-	reads int // of the nodes that the store has returned
+	reads atomic.Int64 // of the nodes that the store has returned
 }
 
 func newImageBench(t *testing.T, level fixedLevel) *imageBench {
@@ -38,8 +39,8 @@ type countedStore struct {
 
 func (s countedStore) Get(ctx context.Context, key string, o kv.GetOptions) (kv.Event, error) {
 	ev, err := s.Store.Get(ctx, key, o)
-	if !strings.Contains(key, "/unit/") { // files are read in parallel
-		s.b.reads += 1 + len(ev.Node.Nodes)
+	if !strings.Contains(key, "/unit/") {
+		s.b.reads.Add(int64(1 + len(ev.Node.Nodes)))
 	}
 	return ev, err
 }
@@ -166,9 +167,9 @@ func TestAnIdleMachineReadsNoMoreForMoreReleases(t *testing.T) {
 	for n := range 9 {
 		b.run("shop", "web.container", fmt.Sprint(n))
 		b.want("kept", len(b.kept()), n+1)
-		b.reads = 0
+		b.reads.Store(0)
 		b.kept()
-		b.want("reads", b.reads, 1)
+		b.want("reads", int(b.reads.Load()), 1)
 	}
 }
 
