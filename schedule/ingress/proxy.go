@@ -182,14 +182,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.inheritHolds()
 	var last installation
 	for {
-		var routes *Routes
-		// Read the routes after the pause between reloads. Earlier ones could lack a backend that has returned.
-		err := p.master.whenReloadable(ctx, func() error {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			routes = p.routes
-			return nil
-		})
+		routes, err := p.nextRoutes(ctx, last)
 		if err != nil {
 			return nil // ctx has ended
 		}
@@ -222,6 +215,22 @@ func (p *Proxy) Run(ctx context.Context) error {
 		case <-wait.Beat(interval):
 		}
 	}
+}
+
+// nextRoutes returns the routes for a turn of Run. If they need a reload, it reads them after the pause between reloads:
+// earlier ones could lack a backend that has returned. Holds do not wait for that pause, because visitors would.
+func (p *Proxy) nextRoutes(ctx context.Context, last installation) (routes *Routes, _ error) {
+	read := func() error {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		routes = p.routes
+		return ctx.Err()
+	}
+	err := read()
+	if err == nil && (last.err != nil || !routes.differOnlyInHolds(last.routes)) {
+		err = p.master.whenReloadable(ctx, read)
+	}
+	return routes, err
 }
 
 // Drain ends the connections that are open now, without losing a request. It reloads HAProxy and waits for
