@@ -1,6 +1,9 @@
 package ingress
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // SetSELinuxFS replaces /sys/fs/selinux. Call it before Run.
 func (p *Proxy) SetSELinuxFS(dir string) { p.selinux = dir }
@@ -8,6 +11,14 @@ func (p *Proxy) SetSELinuxFS(dir string) { p.selinux = dir }
 // DuringPause runs f as if in the pause between two reloads.
 func (p *Proxy) DuringPause(ctx context.Context, f func() error) error {
 	return p.master.whenReloadable(ctx, f)
+}
+
+// ProlongPause lets the pause between two reloads last for an hour.
+func (p *Proxy) ProlongPause(ctx context.Context) error {
+	return p.master.locked(ctx, func() error {
+		p.master.lastReload = time.Now().Add(time.Hour)
+		return nil
+	})
 }
 
 // Reloads returns HAProxy's count of its reloads.

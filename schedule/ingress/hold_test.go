@@ -116,6 +116,17 @@ func TestHoldNeedsNoReloadAndLosesNoRequest(t *testing.T) {
 	check(t, want(count == "0", "got %s reloads, want none", count))
 }
 
+func TestHoldBeginsAndEndsInThePauseBetweenReloads(t *testing.T) {
+	t.Parallel()
+	routes := shop(says(t, "0").addr)
+	m := serve(t, routes)
+	check(t, m.ProlongPause(t.Context()))
+	m.apply(held(routes))
+	m.awaitHeld(0)
+	m.apply(routes)
+	check(t, want(len(m.Status().Held) == 0, "status %+v, want no held site", m.Status()))
+}
+
 func TestHeldSiteCountsOpenRequestsButNoStreams(t *testing.T) {
 	t.Parallel()
 	finish := make(chan struct{})

@@ -182,13 +182,16 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.inheritHolds()
 	var last installation
 	for {
-		routes, err := p.nextRoutes(ctx, last)
+		routes, needsReload, err := p.nextRoutes(ctx, last)
 		if err != nil {
 			return nil // ctx has ended
 		}
 		if routes != nil {
 			p.beginHolds(ctx, routes)
-			last = p.update(ctx, routes, last)
+		}
+		last.routes = routes
+		if needsReload {
+			last = p.install(ctx, routes)
 		}
 		status := p.activate(ctx, last)
 		if routes != nil {
@@ -219,18 +222,22 @@ func (p *Proxy) Run(ctx context.Context) error {
 
 // nextRoutes returns the routes for a turn of Run. If they need a reload, it reads them after the pause between reloads:
 // earlier ones could lack a backend that has returned. Holds do not wait for that pause, because visitors would.
-func (p *Proxy) nextRoutes(ctx context.Context, last installation) (routes *Routes, _ error) {
-	read := func() error {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		routes = p.routes
-		return ctx.Err()
+func (p *Proxy) nextRoutes(ctx context.Context, last installation) (routes *Routes, needsReload bool, err error) {
+	routes = p.latestRoutes()
+	if routes == nil || p.isGoodFor(last, routes) {
+		return routes, false, ctx.Err()
 	}
-	err := read()
-	if err == nil && (last.err != nil || !routes.differOnlyInHolds(last.routes)) {
-		err = p.master.whenReloadable(ctx, read)
-	}
-	return routes, err
+	err = p.master.whenReloadable(ctx, func() error {
+		routes = p.latestRoutes()
+		return nil
+	})
+	return routes, true, err
+}
+
+func (p *Proxy) latestRoutes() *Routes {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.routes
 }
 
 // Drain ends the connections that are open now, without losing a request. It reloads HAProxy and waits for
@@ -258,22 +265,21 @@ type installation struct {
 	err    error
 }
 
-// update installs the routes, unless the last installation is still good.
-func (p *Proxy) update(ctx context.Context, routes *Routes, last installation) installation {
+// isGoodFor reports whether the last installation can serve the routes without a reload.
+func (p *Proxy) isGoodFor(last installation, routes *Routes) bool {
 	installed := p.installedText()
-	ports := findPublicPorts(p.cfg, *routes, installed)
 	isIntact := last.err == nil && bytes.Equal(last.text, installed)
-	if isIntact && routes.differOnlyInHolds(last.routes) && slices.Equal(ports.free, last.ports.free) {
-		last.routes = routes
-		return last
+	if !isIntact || !routes.differOnlyInHolds(last.routes) {
+		return false
 	}
-	return p.install(ctx, routes, ports)
+	return slices.Equal(findPublicPorts(p.cfg, *routes, installed).free, last.ports.free)
 }
 
 // install does the steps 1 to 3. If it fails, the last good configuration stays.
-func (p *Proxy) install(ctx context.Context, routes *Routes, ports publicPorts) installation {
+func (p *Proxy) install(ctx context.Context, routes *Routes) installation {
 	defer p.removeUnused()
 	old := p.installedText()
+	ports := findPublicPorts(p.cfg, *routes, old)
 	previous := func(file string) []byte {
 		dir := setting(old, "crt-base")
 		if dir == "" {
