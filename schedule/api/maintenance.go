@@ -144,7 +144,7 @@ func (c *Client) awaitDrain(ctx context.Context, id string, before Status, delay
 	case !isUp:
 		return m, fmt.Errorf("machine %s is down; when it is back, it takes no units until you run: fleetctl uncordon %[1]s", names.Of(id))
 	case m.Drain == DrainFailed:
-		return m, moveFailure(m.Reason)
+		return m, moveError(m.Reason)
 	}
 	return m, nil
 }

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
 
-	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -135,7 +133,7 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(record.Move) bo
 			case !m.Finished():
 				waiting = "waiting for the " + text
 			case m.Phase == record.MoveFailed, m.Phase == record.MoveCancelled && !procedure.Maintains(m, m.From) && !procedure.Maintains(m, m.To):
-				failed = errors.Join(failed, moveFailure(text))
+				failed = errors.Join(failed, moveError(text))
 			}
 		}
 		return waiting == ""
@@ -151,15 +149,8 @@ func explainWait(waiting string, err error) error {
 	return fmt.Errorf("%s: %w", waiting, err)
 }
 
-// restoreOptions has the fields for the flags in the stored reason of a failed restore.
-var restoreOptions = strings.NewReplacer(
-	"add --partial", "set RestoreOptions.Partial",
-	"add --at", "set RestoreOptions.At",
-	"change --at", "change RestoreOptions.At",
-	"with --at", "with RestoreOptions.At",
-	"with --to", "with RestoreOptions.Dir",
-)
+// moveError has the stored reason of a failed move. Operators read that text, too, so its advice is a whole command.
+type moveError string
 
-func moveFailure(stored string) error {
-	return flagtext.Errorf("{%[1]s|%[2]s}%.0[3]w", restoreOptions.Replace(stored), stored, ErrMoveFailed)
-}
+func (e moveError) Error() string { return string(e) }
+func (moveError) Unwrap() error   { return ErrMoveFailed }

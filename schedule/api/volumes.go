@@ -91,7 +91,7 @@ func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, repor
 	}
 	all, err := c.Volumes(ctx)
 	if err == nil && !slices.ContainsFunc(all, func(v record.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
-		return m, moveFailure(fmt.Sprintf("volume %s is not on machine %s", name, c.MachineName(ctx, to)))
+		return m, moveError(fmt.Sprintf("volume %s is not on machine %s", name, c.MachineName(ctx, to)))
 	}
 	return m, err
 }

@@ -175,7 +175,7 @@ func (k *Keeper) checkComplete(name string, want []unit.Volume) error {
 	has, err := k.Disk.Volumes(name)
 	for _, v := range want {
 		if err == nil && !slices.ContainsFunc(has, func(o unit.Volume) bool { return o.Name == v.Name }) {
-			return fmt.Errorf("the data is from before %s has joined its group. Restore it with --to and import the files, or forget that volume", v.Name)
+			return fmt.Errorf("the data is from before %s has joined its group. Run fleetctl volume restore --to DIR and import the files, or forget that volume", v.Name)
 		}
 	}
 	return err

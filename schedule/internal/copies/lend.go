@@ -149,7 +149,7 @@ func (l *loan) findBackups(ctx context.Context, groups record.VolumeGroups) erro
 		l.fills = append(l.fills, func(ctx context.Context, dir string) error {
 			err := repository.Restore(ctx, backup.Part(transfer.Folder(p.From)), dir, func(restic.Step) {})
 			if loss, isLoss := errors.AsType[*restic.LossError](err); isLoss {
-				return fmt.Errorf("%v. To take an earlier backup, change --at", describeLoss(loss))
+				return fmt.Errorf("%v. To take an earlier backup, repeat fleetctl application restore with an earlier --at", describeLoss(loss))
 			}
 			return err
 		})
@@ -272,7 +272,7 @@ func (k *Keeper) writeStamp(ctx context.Context, w io.Writer, volumes []record.V
 	stamp := strings.Join(all, ",")
 	differs := earlier != "" && earlier != stamp
 	if hasChanged || differs {
-		const text = "the files of %s have changed while they were read, and only the pool has snapshots: apply their unit with Copies=1, or take a backup with --at"
+		const text = "the files of %s have changed while they were read, and only the pool has snapshots: apply their unit with Copies=1, or take a backup with fleetctl application restore --at TIME"
 		return fmt.Errorf(text, cmp.Or(strings.Join(names, ", "), "the source"))
 	}
 	_, err := io.WriteString(w, stamp)

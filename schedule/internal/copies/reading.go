@@ -52,11 +52,11 @@ func (k *Keeper) beginReading(ctx context.Context, m record.Move, g record.Volum
 func (r *reading) acceptsLoss() bool { return r.m.Group.Partial || r.m.Group.Dir != "" }
 
 func (r *reading) refuse(loss error) error {
-	other := "To take an earlier backup, add --at"
+	other := "To take an earlier backup, repeat fleetctl volume restore with --at TIME"
 	if len(r.backup.Lacks) > 0 && r.whole.ID != "" {
-		other = "To take the last whole backup, add --at " + r.whole.Time.UTC().Format(time.RFC3339)
+		other = "To take the last whole backup, repeat fleetctl volume restore with --at " + r.whole.Time.UTC().Format(time.RFC3339)
 	}
-	return fmt.Errorf("%w. Nothing has changed. To restore all other files, add --partial. %s", loss, other)
+	return fmt.Errorf("%w. Nothing has changed. To restore all other files, repeat fleetctl volume restore with --partial. %s", loss, other)
 }
 
 // read downloads the backup, and names an accepted loss in the move.

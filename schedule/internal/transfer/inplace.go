@@ -157,7 +157,7 @@ func (p Pooled) Fetch(ctx context.Context, v unit.Volume, isNew bool, report fun
 	}
 	mounts, _ := mountsAt(place)
 	if systemFolder.MatchString(place) || slices.ContainsFunc(mounts, func(point string) bool { return point != place }) {
-		return fmt.Errorf("%s belongs to the system, or has a mount point inside: restore it with --to, and copy the files", place)
+		return fmt.Errorf("%s belongs to the system, or has a mount point inside: run fleetctl volume restore --to DIR, and copy the files", place)
 	}
 	entries, _ := os.ReadDir(place) // checkUnused looks closer
 	isFreshDisk := len(entries) == 1 && entries[0].Name() == lostAndFound
