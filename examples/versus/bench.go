@@ -25,6 +25,7 @@ type bench struct {
 	Only     string        `help:"Measure only workloads whose name contains this text."`
 	Alone    bool          `help:"Measure only Strake."`
 	Flags    []string      `help:"Additional flags for Strake's etcd."`
+	Also     []string      `help:"Further programs with the flags of etcd, such as an earlier release."`
 }
 
 // A workload is an operation and the number of clients that repeat it.
@@ -69,21 +70,25 @@ func (b *bench) run(ctx context.Context, out, progress io.Writer) error {
 		printRows(out, n, systems, rows)
 		reached = append(reached, rows...)
 	}
-	if len(systems) == 2 {
+	if !b.Alone {
 		printTargets(out, reached)
 	}
 	return nil
 }
 
-// systems returns etcd 3.4 and Strake, or only Strake with --alone.
+// systems returns etcd 3.4, Strake and the programs of --also, in this order. --alone leaves etcd 3.4 out.
 func (b *bench) systems(ctx context.Context, dir string) ([]system, error) {
 	new, err := strake(ctx, dir)
 	new.flags = b.Flags
+	systems := []system{new}
+	for _, bin := range b.Also {
+		systems = append(systems, system{name: filepath.Base(bin), bin: bin})
+	}
 	if err != nil || b.Alone {
-		return []system{new}, err
+		return systems, err
 	}
 	old, err := etcd34(ctx)
-	return []system{old, new}, err
+	return append([]system{old}, systems...), err
 }
 
 // A row is the result of one workload at one cluster size, with one median per system.

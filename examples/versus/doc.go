@@ -23,6 +23,7 @@
 //	go run ./examples/versus                                    takes three minutes
 //	go run ./examples/versus --rounds 9 --duration 5s
 //	go run ./examples/versus --only "put, 64" --members 3 --alone
+//	go run ./examples/versus --also ./etcd-0.4.0                an earlier build of cmd/etcd, too
 //
 // Both clusters run on loopback with the same flags. A separate process sends requests to one
 // cluster after the other, in several rounds, and the tables show the median. There are 10,000
