@@ -44,6 +44,8 @@ func TestTheREADMEHasTheTenCommandsOfTheTutorial(t *testing.T) {
 	}
 }
 
+const goBlock = "(?s)```go\n(.*?)```"
+
 func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 	const inRepository = "(?m)(?:^|[`\\s])(?:\\./)?((?:kv|raftstore|schedule|unit|overlay|reboot|cloudconfig|cmd|internal|docs|examples|\\.ci)/[\\w./@-]*)"
 	pages := filesEndingIn(t, ".md")
@@ -51,7 +53,7 @@ func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 		// The table of old Go names has packages that are gone.
 		current := regexp.MustCompile(`(?s)\n### Go names\n.*?\n#`).ReplaceAllString(text, "")
 		files := submatches(inRepository, current)
-		prose := regexp.MustCompile("(?s)```go\n.*?```").ReplaceAllString(text, "") // a generic call looks like a link
+		prose := regexp.MustCompile(goBlock).ReplaceAllString(text, "") // a generic call looks like a link
 		for _, link := range submatches(`\]\(([^:)\s]+)\)`, prose) {
 			file, anchor, _ := strings.Cut(link, "#")
 			target := name
@@ -74,7 +76,7 @@ func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 func TestGoBlocksOfAllPagesQuoteCodeThatTestsRun(t *testing.T) {
 	code, blocks := codeThatTestsRun(t), 0
 	for name, text := range filesEndingIn(t, ".md") {
-		for _, block := range submatches("(?s)```go\n(.*?)```", text) {
+		for _, block := range submatches(goBlock, text) {
 			blocks++
 			if !slices.ContainsFunc(code, func(c string) bool { return strings.Contains(c, unindent(block)) }) {
 				t.Errorf("%s: no Example with an output and no tested program has these lines:\n%s", name, block)
