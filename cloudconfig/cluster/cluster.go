@@ -80,13 +80,35 @@ func (m Machine) host() string {
 }
 
 // url returns the URL of a port on the machine.
-func (m Machine) url(port string) string { return "http://" + net.JoinHostPort(m.host(), port) }
+func (m Machine) url(scheme, port string) string {
+	return scheme + "://" + net.JoinHostPort(m.host(), port)
+}
+
+// peerScheme returns the scheme of the URLs between members with these options.
+func peerScheme(etcd cloudconfig.Environment) string {
+	urls := cmp.Or(etcd.Lookup("ETCD_INITIAL_ADVERTISE_PEER_URLS"), etcd.Lookup("ETCD_LISTEN_PEER_URLS"))
+	return schemeOf(urls, etcd.Lookup("ETCD_PEER_CERT_FILE"))
+}
+
+// clientScheme returns the scheme of the URLs for the clients of a member with these options.
+func clientScheme(etcd cloudconfig.Environment) string {
+	urls := cmp.Or(etcd.Lookup("ETCD_ADVERTISE_CLIENT_URLS"), etcd.Lookup("ETCD_LISTEN_CLIENT_URLS"))
+	return schemeOf(urls, etcd.Lookup("ETCD_CERT_FILE"))
+}
+
+// schemeOf follows the URLs that the user has written. Without any, a certificate asks for TLS.
+func schemeOf(urls, certFile string) string {
+	if strings.Contains(urls, "https://") || urls == "" && certFile != "" {
+		return "https"
+	}
+	return "http"
+}
 
 // initialCluster returns the value of etcd's option initial-cluster.
-func (c *Cluster) initialCluster() string {
+func (c *Cluster) initialCluster(scheme string) string {
 	var members []string
 	for _, m := range c.Machines {
-		members = append(members, m.Name+"="+m.url("2380"))
+		members = append(members, m.Name+"="+m.url(scheme, "2380"))
 	}
 	return strings.Join(members, ",")
 }
@@ -94,20 +116,23 @@ func (c *Cluster) initialCluster() string {
 // Configs returns one config for each machine. Each is a copy of common. Configs adds the SSH
 // keys, the host name, and the options of etcd2 and fleet that contain names or addresses. It
 // does not change options that common already contains. It adds no units: common must contain the
-// units to start.
+// units to start. The URLs for peers or for clients get https if common has such a URL for them, or
+// only a certificate.
 func (c *Cluster) Configs(common *cloudconfig.Config) []*cloudconfig.Config {
 	var configs []*cloudconfig.Config
+	peers := peerScheme(common.CoreOS.Etcd2)
+	clients := clientScheme(common.CoreOS.Etcd2)
 	for _, m := range c.Machines {
 		config := *common
 		config.Hostname = m.Name
 		config.SSHAuthorizedKeys = slices.Concat(common.SSHAuthorizedKeys, c.SSHKeys)
 		etcd := cloudconfig.Environment{
-			{Name: "ETCD_ADVERTISE_CLIENT_URLS", Value: m.url("2379")},
+			{Name: "ETCD_ADVERTISE_CLIENT_URLS", Value: m.url(clients, "2379")},
 			{Name: "ETCD_DISCOVERY", Value: c.Discovery},
-			{Name: "ETCD_INITIAL_ADVERTISE_PEER_URLS", Value: m.url("2380")},
-			{Name: "ETCD_INITIAL_CLUSTER", Value: c.initialCluster()},
-			{Name: "ETCD_LISTEN_CLIENT_URLS", Value: "http://0.0.0.0:2379"},
-			{Name: "ETCD_LISTEN_PEER_URLS", Value: "http://0.0.0.0:2380"},
+			{Name: "ETCD_INITIAL_ADVERTISE_PEER_URLS", Value: m.url(peers, "2380")},
+			{Name: "ETCD_INITIAL_CLUSTER", Value: c.initialCluster(peers)},
+			{Name: "ETCD_LISTEN_CLIENT_URLS", Value: clients + "://0.0.0.0:2379"},
+			{Name: "ETCD_LISTEN_PEER_URLS", Value: peers + "://0.0.0.0:2380"},
 			{Name: "ETCD_NAME", Value: m.Name},
 		}
 		if c.Discovery != "" { // etcd does not accept discovery and initial-cluster together
@@ -165,7 +190,8 @@ var tokenURL = regexp.MustCompile(`https?://[^\s"'<>,]*/` + tokenPlaceholder)
 //
 //   - <HOSTNAME> and <IP> are the name and the address of the machine.
 //   - <SSH_KEY> is a public key. Its line is repeated for each key.
-//   - <INITIAL_CLUSTER> lists all machines, for etcd's option initial-cluster.
+//   - <INITIAL_CLUSTER> lists all machines, for etcd's option initial-cluster. The URLs get
+//     https if the peer URLs of the template have it.
 //   - <DISCOVERY> is the URL of the discovery token, and <TOKEN> its last part. A token is
 //     valid only at the service that created it. So if a URL ends in /<TOKEN>, Render replaces
 //     the whole URL.
@@ -199,14 +225,16 @@ func (c *Cluster) Render(template []byte) ([][]byte, error) {
 	}
 	var configs [][]byte
 	for i, m := range c.Machines {
-		config := []byte(strings.NewReplacer(
+		filled := strings.NewReplacer(
 			strakePlaceholder, sections[i],
 			hostnamePlaceholder, m.Name,
 			ipPlaceholder, m.Address.String(),
-			initialClusterPlaceholder, c.initialCluster(),
 			discoveryPlaceholder, c.Discovery,
 			tokenPlaceholder, path.Base(c.Discovery),
-		).Replace(text))
+		).Replace(text)
+		parsed, _ := cloudconfig.Parse([]byte(filled)) // Validate reports the errors
+		members := c.initialCluster(peerScheme(parsed.CoreOS.Etcd2))
+		config := []byte(strings.ReplaceAll(filled, initialClusterPlaceholder, members))
 		for _, entry := range cloudconfig.Validate(config) {
 			if entry.Severity == cloudconfig.SeverityError {
 				return nil, fmt.Errorf("for %s: %s", m.Name, entry)

@@ -36,6 +36,44 @@ func TestMachinesHaveConsecutiveAddresses(t *testing.T) {
 	}
 }
 
+func TestConfigsWithCertificatesOpenNoPlainPort(t *testing.T) {
+	common := &cloudconfig.Config{CoreOS: cloudconfig.CoreOS{
+		Etcd2: cloudconfig.Environment{{Name: "ETCD_CERT_FILE", Value: "/c.pem"}, {Name: "ETCD_PEER_CERT_FILE", Value: "/p.pem"}},
+	}}
+	c := cluster.Cluster{Machines: machines(t, 2, "10.0.0.1")}
+	etcd := c.Configs(common)[1].CoreOS.Etcd2
+	for name, want := range map[string]string{
+		"ETCD_LISTEN_CLIENT_URLS":          "https://0.0.0.0:2379",
+		"ETCD_ADVERTISE_CLIENT_URLS":       "https://10.0.0.2:2379",
+		"ETCD_LISTEN_PEER_URLS":            "https://0.0.0.0:2380",
+		"ETCD_INITIAL_ADVERTISE_PEER_URLS": "https://10.0.0.2:2380",
+		"ETCD_INITIAL_CLUSTER":             "core1=https://10.0.0.1:2380,core2=https://10.0.0.2:2380",
+	} {
+		if got := etcd.Lookup(name); got != want {
+			t.Errorf("%s is %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestTheInitialClusterHasTheSchemeOfThePeerURLs(t *testing.T) {
+	c := cluster.Cluster{Machines: machines(t, 2, "10.0.0.1")}
+	for options, scheme := range map[string]string{
+		"initial-advertise-peer-urls: https://<IP>:2380":                            "https",
+		"listen-peer-urls: https://0.0.0.0:2380":                                    "https",
+		"advertise-client-urls: https://<IP>:2379":                                  "http",
+		"initial-advertise-peer-urls: http://<IP>:2380\n    peer-cert-file: /p.pem": "http",
+	} {
+		configs, err := c.Render([]byte("#cloud-config\ncoreos:\n  etcd2:\n    initial-cluster: <INITIAL_CLUSTER>\n    " + options + "\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := fmt.Sprintf("initial-cluster: core1=%[1]s://10.0.0.1:2380,core2=%[1]s://10.0.0.2:2380\n", scheme)
+		if got := string(configs[1]); !strings.Contains(got, want) {
+			t.Errorf("with %q: got\n%s\nwant the line %q", options, got, want)
+		}
+	}
+}
+
 func TestConfigsKeepTheOptionsOfTheCommonConfig(t *testing.T) {
 	common := &cloudconfig.Config{SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, CoreOS: cloudconfig.CoreOS{
 		Etcd2: cloudconfig.Environment{{Name: "ETCD_DEBUG", Value: "true"}, {Name: "ETCD_LISTEN_CLIENT_URLS", Value: "http://127.0.0.1:2379"}},
