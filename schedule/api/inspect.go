@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -63,8 +64,31 @@ func askAboutImage[T any](ctx context.Context, c *Client, machineID string, u un
 //
 // If the server cannot look, the error matches [errors.ErrUnsupported].
 func (c *Client) FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error) {
-	found, err := get[map[string]unit.VolumePresence](ctx, c, "machines/"+url.PathEscape(machineID)+"/volumes", url.Values{"name": names})
-	return found, explainInspection(err)
+	all := map[string]unit.VolumePresence{}
+	for _, some := range splitQuery(names) {
+		found, err := get[map[string]unit.VolumePresence](ctx, c, "machines/"+url.PathEscape(machineID)+"/volumes", url.Values{"name": some})
+		if err != nil {
+			return nil, explainInspection(err)
+		}
+		maps.Copy(all, found)
+	}
+	return all, nil
+}
+
+// maxQueryBytes keeps a request well below the limit for its header.
+const maxQueryBytes = 24 << 10
+
+// splitQuery divides names among as few requests as possible.
+func splitQuery(names []string) (parts [][]string) {
+	first, size := 0, 0
+	for i, name := range names {
+		if size > maxQueryBytes {
+			parts = append(parts, names[first:i])
+			first, size = i, 0
+		}
+		size += len("&name=") + len(url.QueryEscape(name))
+	}
+	return append(parts, names[first:])
 }
 
 func explainInspection(err error) error {

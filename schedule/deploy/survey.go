@@ -70,9 +70,6 @@ func findDownMachines(ctx context.Context, client *api.Client) (map[string]strin
 	return down, nil
 }
 
-// placesPerRequest keeps a request below the limit for its header.
-const placesPerRequest = 50
-
 // ask adds the answers that are missing. It fails only if ctx ends.
 func (s *survey) ask(ctx context.Context, client *api.Client, places []string) error {
 	places = slices.Compact(slices.Sorted(slices.Values(places)))
@@ -86,13 +83,9 @@ func (s *survey) ask(ctx context.Context, client *api.Client, places []string) e
 			return isKnown || !canHave
 		})
 		errs[i] = s.failures[m.ID]
-		asking.Go(func() {
-			for some := range slices.Chunk(open, placesPerRequest) {
-				if errs[i] == nil {
-					errs[i] = askMachine(ctx, client, m.ID, some, answers)
-				}
-			}
-		})
+		if errs[i] == nil && len(open) > 0 {
+			asking.Go(func() { errs[i] = askMachine(ctx, client, m.ID, open, answers) })
+		}
 	}
 	asking.Wait()
 	for i, m := range s.machines {

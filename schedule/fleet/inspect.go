@@ -163,13 +163,11 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 	if f.podman == nil {
 		return nil, errors.ErrUnsupported
 	}
-	found := map[string]unit.VolumePresence{}
+	var found map[string]unit.VolumePresence
 	done := make(chan error, 1)
 	go func() { // a call that hangs on a disk cannot be interrupted
 		var err error
-		for i := 0; i < len(names) && err == nil; i++ {
-			found[names[i]], err = findVolume(ctx, f.podman, names[i])
-		}
+		found, err = findVolumes(ctx, f.podman, names)
 		done <- err
 	}()
 	select {
@@ -180,16 +178,19 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 	}
 }
 
-// findVolume adds the mark to the answer about an absolute path, or a volume of Podman.
-func findVolume(ctx context.Context, runner *quadlet.Runner, place string) (unit.VolumePresence, error) {
-	found, err := friend.Of(runner).FindVolume(ctx, place)
-	if err != nil || !found.Exists || found.IsEmpty {
-		return found, err
+// findVolumes adds the marks to the answers about absolute paths, and volumes of Podman.
+func findVolumes(ctx context.Context, runner *quadlet.Runner, places []string) (map[string]unit.VolumePresence, error) {
+	all, err := friend.Of(runner).FindVolumes(ctx, places)
+	for place, found := range all {
+		if !found.Exists || found.IsEmpty {
+			continue
+		}
+		v := unit.Volume{Name: place, Source: place}
+		if name, isFolder := strings.CutPrefix(place, quadlet.DefaultDataDir+"/"); isFolder {
+			v = unit.Volume{Name: name, Source: "./" + name}
+		}
+		found.Mark, _ = runner.VolumeMark(ctx, v) // many files have none
+		all[place] = found
 	}
-	v := unit.Volume{Name: place, Source: place}
-	if name, isFolder := strings.CutPrefix(place, quadlet.DefaultDataDir+"/"); isFolder {
-		v = unit.Volume{Name: name, Source: "./" + name}
-	}
-	found.Mark, _ = runner.VolumeMark(ctx, v) // many files have none
-	return found, nil
+	return all, err
 }

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/composefile"
@@ -21,11 +22,25 @@ import (
 // This file is about the absolute paths and external volumes of a Compose service. A plan asks each machine for
 // those without a record, and notes its result in the unit, see composefile.Completion.
 
-// FindVolume tells whether this machine has an absolute path, or a volume of Podman.
-func (r plumbing) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
-	if !path.IsAbs(name) {
-		return findPodmanVolume(ctx, name)
+// FindVolumes tells which absolute paths and volumes of Podman this machine has. It asks Podman at most once.
+func (r plumbing) FindVolumes(ctx context.Context, names []string) (map[string]unit.VolumePresence, error) {
+	list := sync.OnceValues(func() (map[string]podmanVolume, error) { return listPodmanVolumes(ctx) })
+	found := map[string]unit.VolumePresence{}
+	for _, name := range names {
+		var err error
+		if path.IsAbs(name) {
+			found[name], err = findPath(name)
+		} else {
+			found[name], err = r.findPodmanVolume(list, name)
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
+	return found, nil
+}
+
+func findPath(name string) (found unit.VolumePresence, err error) {
 	name = path.Clean(name)
 	_, err = os.Lstat(name) // a broken link may lead to a missing disk
 	if errors.Is(err, fs.ErrNotExist) {
@@ -41,13 +56,14 @@ func (r plumbing) FindVolume(ctx context.Context, name string) (found unit.Volum
 	return found, nil
 }
 
-func findPodmanVolume(ctx context.Context, name string) (unit.VolumePresence, error) {
-	v, err := readPodmanVolume(ctx, name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return unit.VolumePresence{}, nil
-	}
-	if err != nil {
+func (r *Runner) findPodmanVolume(list func() (map[string]podmanVolume, error), name string) (unit.VolumePresence, error) {
+	all, err := list()
+	v, exists := all[name]
+	if !exists {
 		return unit.VolumePresence{}, err
+	}
+	if !v.isMountedByPodman() {
+		r.places.Store(name, v.Mountpoint) // so the look at its mark needs no Podman
 	}
 	return unit.VolumePresence{
 		Exists:   true,
@@ -168,12 +184,12 @@ func checkExternalVolumes(ctx context.Context, b podman.Bundle, coming []string)
 		if slices.Contains(coming, name) {
 			continue
 		}
-		found, err := findPodmanVolume(ctx, name)
+		_, err := readPodmanVolume(ctx, name)
+		if errors.Is(err, fs.ErrNotExist) {
+			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
+		}
 		if err != nil {
 			return err
-		}
-		if !found.Exists {
-			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
 		}
 	}
 	return nil

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
@@ -133,20 +132,30 @@ func (v podmanVolume) isMountedByPodman() bool {
 	return v.Driver != "local" || v.Options["device"]+v.Options["type"] != ""
 }
 
-func readPodmanVolume(ctx context.Context, name string) (podmanVolume, error) {
+// listPodmanVolumes returns the volumes of Podman by name.
+func listPodmanVolumes(ctx context.Context) (map[string]podmanVolume, error) {
 	var all []podmanVolume
 	out, err := command.Output(ctx, podmanhost.Timeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
 	if err != nil {
-		return podmanVolume{}, fmt.Errorf("list podman's volumes: %w", err)
+		return nil, fmt.Errorf("list podman's volumes: %w", err)
 	}
-	i := slices.IndexFunc(all, func(v podmanVolume) bool { return v.Name == name })
-	if i < 0 {
-		return podmanVolume{}, fmt.Errorf("podman volume %s: %w", name, fs.ErrNotExist)
+	byName := map[string]podmanVolume{}
+	for _, v := range all {
+		byName[v.Name] = v
 	}
-	return all[i], nil
+	return byName, nil
+}
+
+func readPodmanVolume(ctx context.Context, name string) (podmanVolume, error) {
+	all, err := listPodmanVolumes(ctx)
+	v, exists := all[name]
+	if err == nil && !exists {
+		err = fmt.Errorf("podman volume %s: %w", name, fs.ErrNotExist)
+	}
+	return v, err
 }
 
 func inspectPodmanVolume(ctx context.Context, name string) (path string, s volumeSettings, err error) {

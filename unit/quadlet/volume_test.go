@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -33,5 +34,20 @@ func TestOnlyPlainVolumesOfPodmanHaveFilesToCopy(t *testing.T) {
 		if got := fmt.Sprint(path, err); !strings.HasSuffix(got, want) {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
+	}
+}
+
+func TestASearchForManyVolumesAsksPodmanOnce(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	if err := os.WriteFile(dir+"/podman", []byte(listingPodman+"echo call >>"+dir+"/calls\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	found, err := friend.Of(b.Runner).FindVolumes(t.Context(), []string{"row", "rows", dir, "disk"})
+	if err != nil || found["row"].Exists || !found["rows"].Exists || !found[dir].Exists || !found["disk"].Exists {
+		t.Errorf("got %+v, %v, want all but row", found, err)
+	}
+	if calls, err := os.ReadFile(dir + "/calls"); string(calls) != "call\n" {
+		t.Errorf("got the calls %q, %v, want one", calls, err)
 	}
 }
