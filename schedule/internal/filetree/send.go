@@ -19,7 +19,6 @@ import (
 	"hash"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -167,106 +166,6 @@ func walk(ctx context.Context, root string, visit func(name, sameAs string, st *
 		}
 		return visit(name, sameAs, &st)
 	})
-}
-
-// reader reads all files of a tree. The zero value only sums them.
-type reader struct {
-	emit       func(record) error // may be nil
-	counts     func(*file) bool   // can change or skip each file; may be nil
-	skipsCache bool               // a verification should read the disk
-	skipsSum   bool
-}
-
-// reading is the result of a reader.
-type reading struct {
-	// sum omits what depends on the file system: fractions of seconds, and whether zeros are a hole.
-	sum []byte
-	// times is as from ChangeTimes, with each file as it was before its turn. If a later look gives the same, the
-	// records show the tree at one moment.
-	times []byte
-}
-
-func (r reader) read(ctx context.Context, root string) (reading, error) {
-	if r.emit == nil {
-		r.emit = func(record) error { return nil }
-	}
-	sum, times := sha256.New(), sha256.New()
-	buffer, zeros := make([]byte, 64*blockSize), make([]byte, blockSize)
-	err := walk(ctx, root, func(name, sameAs string, st *unix.Stat_t) (err error) {
-		addTimes(times, name, st)
-		path := filepath.Join(root, name)
-		f := &file{Name: name, SameAs: sameAs, Mode: st.Mode, UID: st.Uid, GID: st.Gid, Accessed: st.Atim, Modified: st.Mtim}
-		if r.counts != nil && !r.counts(f) {
-			return nil
-		}
-		if f.Attributes, err = attributes(path); err != nil {
-			return &fs.PathError{Op: "getxattr", Path: path, Err: err}
-		}
-		switch {
-		case f.is(unix.S_IFREG):
-			f.Size = st.Size
-		case f.is(unix.S_IFLNK):
-			f.Target, err = os.Readlink(path)
-		case f.is(unix.S_IFBLK), f.is(unix.S_IFCHR):
-			f.Device = st.Rdev
-		}
-		if !r.skipsSum {
-			portable := maps.Clone(f.Attributes)
-			delete(portable, selinuxLabel)
-			fmt.Fprintf(sum, "%q %q %q %q %d %d %d %d %d %d\n", name, sameAs, f.Target, portable, f.Mode, f.UID, f.GID, f.Size, f.Device, f.Modified.Sec)
-		}
-		if err := errors.Join(err, r.emit(record{File: f})); err != nil || f.Size == 0 || sameAs != "" {
-			return err
-		}
-		return r.readData(path, st, buffer, func(piece record) error {
-			for at := 0; at < len(piece.Data) && !r.skipsSum; at += blockSize {
-				if block := piece.Data[at:min(at+blockSize, len(piece.Data))]; !bytes.HasPrefix(zeros, block) {
-					fmt.Fprintln(sum, piece.Offset+int64(at))
-					sum.Write(block)
-				}
-			}
-			return errors.Join(ctx.Err(), r.emit(piece))
-		})
-	})
-	return reading{sum: sum.Sum(nil), times: times.Sum(nil)}, err
-}
-
-// readData emits the blocks of a file that are not in a hole, up to its known size.
-func (r reader) readData(path string, st *unix.Stat_t, buffer []byte, emit func(record) error) error {
-	f, err := openFile(path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if r.skipsCache {
-		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-	}
-	mayHaveHoles := st.Blocks*512 < st.Size
-	for at, end := int64(0), st.Size; at < st.Size; {
-		if mayHaveHoles {
-			if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-				return nil
-			}
-			hole, errHole := f.Seek(at, unix.SEEK_HOLE)
-			if err := errors.Join(err, errHole); err != nil {
-				return err
-			}
-			at &^= blockSize - 1
-			end = min((hole+blockSize-1)&^(blockSize-1), st.Size)
-		}
-		for at < end {
-			piece := buffer[:min(int64(len(buffer)), end-at)]
-			n, err := f.ReadAt(piece, at)
-			if err == nil || errors.Is(err, io.EOF) {
-				err = emit(record{Offset: at, Data: piece[:n]})
-			}
-			if err != nil {
-				return err
-			}
-			at += int64(len(piece))
-		}
-	}
-	return nil
 }
 
 // openFile saves the system calls with which os.OpenFile offers each file to the poller.

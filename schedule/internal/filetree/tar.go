@@ -36,27 +36,37 @@ var kinds = map[uint32]byte{
 // WriteTar writes a tree as it was at one moment, or fails with ErrChanged. If the tree is in use, it reads it
 // twice, because a write through mmap may change no time. After an error, the output is no valid tar file.
 func WriteTar(ctx context.Context, w io.Writer, root string, isInUse bool) error {
-	return WriteTarAs(ctx, w, root, filepath.Base(root), isInUse)
+	return writeTar(w, root, filepath.Base(root), func(emit func(record) error) error {
+		first, err := reader{emit: emit, skipsSum: !isInUse}.read(ctx, root)
+		again := first
+		switch {
+		case err != nil:
+		case isInUse:
+			again, err = reader{}.read(ctx, root)
+		default:
+			again.times, err = ChangeTimes(ctx, root)
+		}
+		if err == nil && !(bytes.Equal(first.times, again.times) && bytes.Equal(first.sum, again.sum)) {
+			return ErrChanged
+		}
+		return err
+	})
 }
 
-// WriteTarAs is like WriteTar, with the name for a root that is a single file.
-func WriteTarAs(ctx context.Context, w io.Writer, root, name string, isInUse bool) error {
+// WriteSnapshot is like WriteTar for a tree that cannot change. The name is for a root that is a single file.
+func WriteSnapshot(ctx context.Context, w io.Writer, root, name string) error {
+	return writeTar(w, root, name, func(emit func(record) error) error {
+		_, err := reader{emit: emit, skipsSum: true}.read(ctx, root)
+		return err
+	})
+}
+
+func writeTar(w io.Writer, root, name string, read func(emit func(record) error) error) error {
 	if _, err := os.Lstat(root); err != nil {
 		return err
 	}
 	out := tarWriter{Writer: tar.NewWriter(w), base: name}
-	first, err := reader{emit: out.add, skipsSum: !isInUse}.read(ctx, root)
-	again := first
-	switch {
-	case err != nil:
-	case isInUse:
-		again, err = reader{}.read(ctx, root)
-	default:
-		again.times, err = ChangeTimes(ctx, root)
-	}
-	if err == nil && !(bytes.Equal(first.times, again.times) && bytes.Equal(first.sum, again.sum)) {
-		err = ErrChanged
-	}
+	err := read(out.add)
 	if err == nil {
 		return errors.Join(out.fill(out.size), out.Close())
 	}

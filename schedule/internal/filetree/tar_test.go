@@ -163,3 +163,22 @@ func TestFoldersWithoutAnEntryAreLikeTheFormerOne(t *testing.T) {
 		t.Errorf("got %v, %v and the modes %q", hasRoot, err, got)
 	}
 }
+
+func TestAnExportToABrokenOutputClosesTheFilesThatItHasOpenedAhead(t *testing.T) {
+	from := t.TempDir()
+	shell(t, from, "for i in $(seq 300); do echo content >$i; done")
+	r, w := io.Pipe()
+	go func() {
+		_, _ = io.CopyN(io.Discard, r, 20<<10) // the export reports an error
+		r.Close()
+	}()
+	if err := filetree.WriteSnapshot(t.Context(), w, from, ""); !errors.Is(err, io.ErrClosedPipe) {
+		t.Errorf("got %v, want the error of the output", err)
+	}
+	links, _ := filepath.Glob("/proc/self/fd/*") // the pattern is valid
+	for _, link := range links {
+		if target, _ := os.Readlink(link); strings.HasPrefix(target, from) {
+			t.Errorf("%s is still open", target)
+		}
+	}
+}

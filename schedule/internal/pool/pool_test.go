@@ -11,10 +11,8 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -22,25 +20,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/mounttest"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 )
 
-const inNamespace = "STRAKE_TEST_IN_NAMESPACE"
-
-// TestMain runs the tests in a new mount namespace, so that no mount and no loop device outlives them.
-func TestMain(m *testing.M) {
-	if os.Getenv(inNamespace) == "" {
-		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), inNamespace+"=1"), os.Stdout, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
-		if cmd.Start() == nil {
-			_ = cmd.Wait() // the exit code has the result
-			os.Exit(cmd.ProcessState.ExitCode())
-		}
-	}
-	m.Run()
-}
+func TestMain(m *testing.M) { mounttest.Main(m) }
 
 func ok(t *testing.T, errs ...error) {
 	t.Helper()
@@ -81,7 +66,7 @@ type machine struct {
 // newMachine returns a pool that does not exist yet. Its host is a sparse image, so allocated blocks cost nothing.
 func newMachine(t *testing.T, layout string) machine {
 	t.Helper()
-	if os.Getenv(inNamespace) == "" || new(pool.Pool).Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
+	if !mounttest.IsPrivate() || new(pool.Pool).Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
 		t.Skip("needs root, loop devices, btrfs and btrfs-progs")
 	}
 	dir := t.TempDir()

@@ -465,7 +465,7 @@ func (p Pooled) Export(ctx context.Context, name, volume string, w io.Writer) er
 	if err != nil {
 		return err
 	}
-	return filetree.WriteTarAs(ctx, w, path, filepath.Base(volume), false)
+	return filetree.WriteSnapshot(ctx, w, path, filepath.Base(volume))
 }
 
 // Import replaces a volume in live data. It calls keep when the tar file is complete, and before the exchange.

@@ -10,12 +10,12 @@ import (
 	"net/http/httptest"
 	"os"
 	"regexp"
-	"runtime"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/mounttest"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -53,11 +53,12 @@ func (s source) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// smallDisk returns a tmpfs that only the calling goroutine sees.
+func TestMain(m *testing.M) { mounttest.Main(m) }
+
+// smallDisk returns a new tmpfs.
 func smallDisk(t *testing.T, options string) string {
 	dir := t.TempDir()
-	runtime.LockOSThread() // never unlocked: the thread ends with the test
-	if unix.Unshare(unix.CLONE_NEWNS) != nil || unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "") != nil {
+	if !mounttest.IsPrivate() {
 		t.Skip("needs root to make a mount namespace")
 	}
 	if err := unix.Mount("small", dir, "tmpfs", 0, options); err != nil {
