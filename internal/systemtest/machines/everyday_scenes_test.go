@@ -33,11 +33,11 @@ func volumeRows() []row {
 	const folder = "/var/lib/containers/$P"
 	return []row{
 		{name: "backup, unchanged", strake: "fleetctl backup", peerName: "restic", peer: "restic backup -q " + folder},
-		{name: "backup with its test", strake: "strake backup --now", peerName: "restic", peer: "restic backup -q --force " + folder + " && restic check -q --read-data"},
+		{name: "backup with its test", strake: "strake backup --now", peerName: "restic", peer: "tested_backup"},
 		{name: "volume list", strake: "fleetctl volume list", peerName: "du", peer: "docker volume ls && du -s " + folder},
 		{name: "volume points", strake: "fleetctl volume points ${P}_rows", peerName: "restic", peer: "restic snapshots"},
 		{name: "volume export", strake: "fleetctl volume export ${P}_rows | cat", peerName: "tar", peer: "tar -C " + folder + " -c . | cat"},
-		{name: "volume import", beforeStrake: "fleetctl stop $P", strake: "import", peerName: "tar and sync", peer: "untar"},
+		{name: "volume import", beforeStrake: "fleetctl stop $P-db.container", strake: "import", peerName: "tar and sync", peer: "untar"},
 	}
 }
 
@@ -58,8 +58,8 @@ func serviceRows() []row {
 		compose("cat", "fleetctl cat $P-s1.container", "config s1"),
 		compose("exec true", "fleetctl exec $P-s1 -- busybox true", "exec -T s1 busybox true"),
 		compose("run true", "cd $P && fleetctl run s1 -- busybox true", "run -T --rm s1 busybox true"),
-		compose("restart", "fleetctl restart $P-s1", "restart s1"),
-		compose("stop and start", "fleetctl stop $P-s1 && fleetctl start $P-s1", "stop s1 && compose start s1"),
+		compose("restart", "fleetctl restart $P-s1.container", "restart s1"),
+		compose("stop and start", "fleetctl stop $P-s1.container && fleetctl start $P-s1.container", "stop s1 && compose start s1"),
 		docker("strake status", "strake status || true", "docker node ls && docker ps"),
 		docker("list-units", "fleetctl list-units", "docker ps"),
 		docker("list-machines", "fleetctl list-machines", "docker node ls"),
