@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -112,7 +113,7 @@ func (c *recordCache) commit() {
 	}
 	clear(c.pending)
 	c.pending = c.pending[:0]
-	c.evictLocked()
+	c.evictLocked(c.maxBytes)
 }
 
 // remove removes a key from the cache.
@@ -148,12 +149,27 @@ func (c *recordCache) clear() {
 func (c *recordCache) evict() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.evictLocked()
+	c.evictLocked(c.maxBytes)
 }
 
-// evictLocked is evict for callers that hold mu.
-func (c *recordCache) evictLocked() {
-	for c.bytes > c.maxBytes {
+// restBytes is the size of the cache after a shrink.
+const restBytes = 8 << 20
+
+// shrink frees all but restBytes. It does not empty the cache, because reads never fill it again.
+func (c *recordCache) shrink() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.evictLocked(restBytes)
+	c.clock = slices.Clone(c.clock)
+	c.entries = make(map[string]*cacheEntry, len(c.clock)) // a map never gives memory back
+	for _, e := range c.clock {
+		c.entries[e.key] = e
+	}
+}
+
+// evictLocked evicts entries down to a size. The caller holds mu.
+func (c *recordCache) evictLocked(maxBytes int64) {
+	for c.bytes > maxBytes {
 		if c.hand >= len(c.clock) {
 			c.hand = 0
 		}

@@ -167,7 +167,7 @@ func (s section) Load(db *state.DB, st state.Meta) error {
 	return nil
 }
 
-func (s section) Shrink() { s.t.cache.clear() }
+func (s section) Shrink() { s.t.cache.shrink() }
 
 func (s section) Unload() {
 	s.t.hub.close(s.t.closedError())
