@@ -38,7 +38,7 @@ func TestMeasureEverydayCommands(t *testing.T) {
 			}
 		})
 	}
-	b.play(t, "site", "4 KB", b.timeRemoteSite)
+	b.play(t, "site", "4 KB", b.timeSite)
 	b.play(t, "idle", "10 applications with Failover=", b.timeRest)
 }
 
@@ -113,9 +113,11 @@ func bootBench(t *testing.T) *bench {
 	if *comparedRelease != "" {
 		add(*comparedRelease, "strake", peers+cluster, count)
 	}
-	proxy := &team{site: &site{T: t, machines: all.machines[1:peers]}}
-	proxy.unpack("everyday.txtar")
-	proxy.call(t, input{}, "caddy_for "+all.hosts[0].Addr().String())
+	for i := range peers {
+		proxy := &team{site: &site{T: t, machines: all.machines[i : i+1]}}
+		proxy.unpack("everyday.txtar")
+		proxy.call(t, input{}, "caddy_for "+all.hosts[0].Addr().String())
+	}
 
 	var err error
 	b.clientHost, err = all.network.AddHost("client")
@@ -199,10 +201,10 @@ func (b *bench) timeRow(t *testing.T, in input, r row) {
 	})
 }
 
-// timeRemoteSite asks the second machine of each team for a site on the first one.
-func (b *bench) timeRemoteSite(t *testing.T, in input) {
-	load := func(who *team, connections int) (requests float64) {
-		write(t, b.client, "/etc/hosts", who.hosts[1].Addr().String()+" "+shopName+"\n")
+// timeSite asks the first and the second machine of each team for a site on the first one.
+func (b *bench) timeSite(t *testing.T, in input) {
+	load := func(who *team, machine, connections int) (requests float64) {
+		write(t, b.client, "/etc/hosts", who.hosts[machine].Addr().String()+" "+shopName+"\n")
 		out := run(t, b.client, fmt.Sprintf("wrk -t 1 -c %d -d %.0fs https://%s/", connections, measure.Seconds(), shopName))
 		count := regexp.MustCompile(`(\d+) requests in`).FindStringSubmatch(out)
 		if count == nil || strings.Contains(out, "Non-2xx") || strings.Contains(out, "Socket errors") {
@@ -210,15 +212,17 @@ func (b *bench) timeRemoteSite(t *testing.T, in input) {
 		}
 		return number(t, count[1])
 	}
-	b.sample(t, &result{name: "CPU of a remote request", peerName: "Caddy", input: in, unit: "µs"}, func(who *team, _ int) (micros, cpu float64) {
-		used := who.cpuSeconds()
-		requests := load(who, 32)
-		return (who.cpuSeconds() - used) / requests * 1e6, 0
-	})
+	for machine, name := range []string{"CPU of a local request", "CPU of a remote request"} {
+		b.sample(t, &result{name: name, peerName: "Caddy", input: in, unit: "µs"}, func(who *team, _ int) (micros, cpu float64) {
+			used := who.cpuSeconds()
+			requests := load(who, machine, 32)
+			return (who.cpuSeconds() - used) / requests * 1e6, 0
+		})
+	}
 	b.sample(t, &result{name: "a request to a machine 20 ms away", peerName: "Caddy", input: in, unit: "ms"}, func(who *team, _ int) (millis, cpu float64) {
 		b.network.SetBoth(who.hosts[0], who.hosts[1], netlab.Link{Delay: 10 * time.Millisecond})
 		defer b.network.Heal()
-		return measure.Seconds() * 1000 / load(who, 1), 0
+		return measure.Seconds() * 1000 / load(who, 1, 1), 0
 	})
 }
 
