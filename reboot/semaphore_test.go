@@ -60,8 +60,10 @@ type scene struct {
 	store  *memory.Store
 	cancel map[string]context.CancelFunc
 
-	mu  sync.Mutex
-	out bytes.Buffer
+	out bytes.Buffer // of the command
+
+	mu    sync.Mutex
+	woken bytes.Buffer // the results of LockWait, which follow out; guarded by mu
 }
 
 const root = "/coreos.com/updateengine/rebootlock"
@@ -73,8 +75,9 @@ func (s *scene) run(t *testing.T, td *datadriven.TestData) string {
 	synctest.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := s.out.String()
+	out := s.out.String() + s.woken.String()
 	s.out.Reset()
+	s.woken.Reset()
 	if out == "" {
 		return "ok\n"
 	}
@@ -120,7 +123,12 @@ func (s *scene) command(td *datadriven.TestData) error {
 	case "wait":
 		ctx, cancel := context.WithCancel(ctx)
 		s.cancel[arg] = cancel
-		go func() { s.printf("%s: LockWait = %v\n", arg, sem.LockWait(ctx, arg)) }()
+		go func() {
+			err := sem.LockWait(ctx, arg)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			fmt.Fprintf(&s.woken, "%s: LockWait = %v\n", arg, err)
+		}()
 		return nil
 	case "cancel":
 		s.cancel[arg]()
@@ -157,8 +165,6 @@ func (s *scene) show(n kv.Node) {
 }
 
 func (s *scene) printf(format string, args ...any) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	fmt.Fprintf(&s.out, format, args...)
 }
 
