@@ -98,7 +98,8 @@ func clientScheme(etcd cloudconfig.Environment) string {
 
 // schemeOf follows the URLs that the user has written. Without any, a certificate asks for TLS.
 func schemeOf(urls, certFile string) string {
-	if strings.Contains(urls, "https://") || urls == "" && certFile != "" {
+	hasOnlyCert := urls == "" && certFile != ""
+	if hasOnlyCert || strings.Contains(urls, "https://") {
 		return "https"
 	}
 	return "http"
