@@ -24,14 +24,14 @@ import (
 
 // FindVolumes tells which absolute paths and volumes of Podman this machine has. It asks Podman at most once.
 func (r plumbing) FindVolumes(ctx context.Context, names []string) (map[string]unit.VolumePresence, error) {
-	list := sync.OnceValues(func() (map[string]podmanVolume, error) { return listPodmanVolumes(ctx) })
+	list := sync.OnceValues(func() (map[string]podmanVolume, error) { return r.listAndNotePlaces(ctx) })
 	found := map[string]unit.VolumePresence{}
 	for _, name := range names {
 		var err error
 		if path.IsAbs(name) {
 			found[name], err = findPath(name)
 		} else {
-			found[name], err = r.findPodmanVolume(list, name)
+			found[name], err = findPodmanVolume(list, name)
 		}
 		if err != nil {
 			return nil, err
@@ -56,14 +56,26 @@ func findPath(name string) (found unit.VolumePresence, err error) {
 	return found, nil
 }
 
-func (r *Runner) findPodmanVolume(list func() (map[string]podmanVolume, error), name string) (unit.VolumePresence, error) {
+// listAndNotePlaces replaces the known places of volumes, so the look at their marks needs no Podman.
+func (r *Runner) listAndNotePlaces(ctx context.Context) (map[string]podmanVolume, error) {
+	all, err := listPodmanVolumes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.places.Clear()
+	for name, v := range all {
+		if !v.isMountedByPodman() {
+			r.places.Store(name, v.Mountpoint)
+		}
+	}
+	return all, nil
+}
+
+func findPodmanVolume(list func() (map[string]podmanVolume, error), name string) (unit.VolumePresence, error) {
 	all, err := list()
 	v, exists := all[name]
 	if !exists {
 		return unit.VolumePresence{}, err
-	}
-	if !v.isMountedByPodman() {
-		r.places.Store(name, v.Mountpoint) // so the look at its mark needs no Podman
 	}
 	return unit.VolumePresence{
 		Exists:   true,
@@ -180,16 +192,17 @@ func isCreated(b podman.Bundle, name string) bool {
 
 // checkExternalVolumes keeps Podman from creating an empty volume in place of one that another machine has.
 func checkExternalVolumes(ctx context.Context, b podman.Bundle, coming []string) error {
+	list := sync.OnceValues(func() (map[string]podmanVolume, error) { return listPodmanVolumes(ctx) })
 	for _, name := range b.Parts[0].Completion().Existing {
 		if slices.Contains(coming, name) {
 			continue
 		}
-		_, err := readPodmanVolume(ctx, name)
-		if errors.Is(err, fs.ErrNotExist) {
-			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
-		}
+		all, err := list()
 		if err != nil {
 			return err
+		}
+		if _, exists := all[name]; !exists {
+			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
 		}
 	}
 	return nil

@@ -92,7 +92,7 @@ type Runner struct {
 	adopting sync.Mutex // held in AdoptVolumes; locked before files
 
 	marks  singleflight.Group // see withFolder
-	places sync.Map           // the path of each volume of Podman that has had a look at its mark
+	places sync.Map           // the last known path of each volume of Podman
 
 	volumesDir atomic.Pointer[string] // of Podman; nil until VolumePath has asked
 
