@@ -231,7 +231,7 @@ func (p *Proxy) nextRoutes(ctx context.Context, last installation) (routes *Rout
 		routes = p.latestRoutes()
 		return nil
 	})
-	return routes, true, err
+	return routes, !p.isGoodFor(last, routes), err
 }
 
 func (p *Proxy) latestRoutes() *Routes {
