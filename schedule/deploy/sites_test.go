@@ -212,6 +212,26 @@ func TestUnitsThatChangeTogetherLeaveASiteThatWorks(t *testing.T) {
 	}
 }
 
+// A proxy has the site. The program behind it changes together with its migration and with a worker.
+func TestABrokenSiteIsBlamedOnTheChangedUnitNearestToIt(t *testing.T) {
+	t.Parallel()
+	folder := func(version, api string) string {
+		service := "[Service]\nEnvironment=V=" + version + "\n[X-Fleet]\nMovable=no\n"
+		job := "[Service]\nExecStart=/job\n[X-Model]\nStateless=yes\n" + service
+		afterMigration := "[Unit]\nAfter=a-migration.service\n"
+		return siteFiles("[Unit]\nAfter=api.service", api+"\n"+afterMigration+service) +
+			"-- a-migration.service --\n" + job +
+			"-- a-worker.service --\n" + afterMigration + job
+	}
+	simulate(t, func(w *world) {
+		w.deploySite("", "")
+		w.deploy(folder("old", ""))
+		time.Sleep(time.Minute)
+		_, err := w.apply(files(folder("new", "Root=500")), deploy.PlanOptions{})
+		w.want(err, "(?s)rollout of api.service failed.* gets the status 500.*")
+	})
+}
+
 func TestTheTrialOfASiteAddsNoTimeToAGoodRollout(t *testing.T) {
 	t.Parallel()
 	measure := func(hasTrial bool) (took time.Duration) {

@@ -301,9 +301,7 @@ func (r *rollouts) failDependents(ctx context.Context, failed record.Unit, seen 
 			continue
 		}
 		u, _ := r.cache.Unit(name)
-		isFailed := func(name string) bool { return slices.Contains(failed.Profile.Names, name) }
-		requires := slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return l.IsRequired() && isFailed(l.Name) })
-		if !isAwaiting && !requires && !slices.ContainsFunc(u.Profile.After, isFailed) {
+		if !isAwaiting && !followsOnMachine(u, failed) {
 			continue
 		}
 		if err := r.failDependents(ctx, u, seen); err != nil {
@@ -323,4 +321,11 @@ func (r *rollouts) failDependents(ctx context.Context, failed record.Unit, seen 
 		}
 	}
 	return nil
+}
+
+// followsOnMachine reports whether a unit requires another one, or starts after it, if both are on one machine.
+func followsOnMachine(u, other record.Unit) bool {
+	isOther := func(name string) bool { return slices.Contains(other.Profile.Names, name) }
+	requires := slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return l.IsRequired() && isOther(l.Name) })
+	return requires || slices.ContainsFunc(u.Profile.After, isOther)
 }

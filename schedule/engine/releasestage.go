@@ -157,6 +157,7 @@ func (r *releases) take(ctx context.Context, run *releaseRun, s release.Step) er
 func (r *releases) judgeRollouts(run *releaseRun) (isDone bool, failures []record.ReleaseFailure) {
 	isDone = true
 	var followers []record.ReleaseFailure
+	failedAt := map[string]time.Time{}
 	for _, s := range run.entry.Work.Steps {
 		u, _ := r.cache.Unit(s.Unit)
 		if s.Verb != record.Replace || u.Rollout == nil {
@@ -178,8 +179,10 @@ func (r *releases) judgeRollouts(run *releaseRun) (isDone bool, failures []recor
 			followers = append(followers, f)
 		} else {
 			failures = append(failures, f)
+			failedAt[u.Name] = u.Rollout.Failed
 		}
 	}
+	slices.SortStableFunc(failures, func(a, b record.ReleaseFailure) int { return failedAt[a.Unit].Compare(failedAt[b.Unit]) })
 	if failures == nil && isDone {
 		failures = followers
 	}

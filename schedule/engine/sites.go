@@ -257,17 +257,21 @@ func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit,
 			continue
 		}
 		passed = false
+		var delay time.Duration
+		if r.hasNearerChange(site.Service, u, relatives) {
+			delay = headStart
+		}
 		for _, c := range site.failing {
 			if isUnsettled || blame == blameOwner {
 				c.Excuse(r.now)
 			}
 			switch {
-			case c.HasFailed(r.now, limit):
+			case c.HasFailed(r.now, limit+delay):
 				b.failed = r.now
 				const format = "%s worked before, but has failed for %v (HealthTimeout= sets this time): %s"
 				b.problem = fmt.Sprintf(format, site.Frontend, limit, site.fault)
 				return false, b.problem
-			case b.failed.After(t.begin) && !hasSite(u): // the site would stay down for a second limit
+			case b.failed.After(t.begin) && b.failed.Before(r.now) && !hasSite(u): // the site would stay down for a second limit
 				return false, b.problem
 			}
 		}
@@ -355,33 +359,6 @@ func (r *rollouts) baselineOf(site unit.Frontend, u record.Unit, relatives []rec
 		r.sites.before[site] = &siteBaseline{relatives: namesOf(relatives)}
 	}
 	return r.sites.before[site]
-}
-
-// blame tells what a failing site means for the rollout of a unit.
-type blame int
-
-const (
-	// blameUnit fails the rollout after the warm-up.
-	blameUnit blame = iota
-	// blameOwner waits for the rollout of the site's own unit, which is the more likely cause.
-	blameOwner
-	// blameLater lets the rollout pass as a suspect. A relative waits for it, and may mend the site, as when
-	// both change their port.
-	blameLater
-)
-
-func blameFor(site record.Service, u record.Unit, relatives []record.Unit) blame {
-	result := blameUnit
-	for _, other := range relatives {
-		switch {
-		case site.Owner == record.SiteOwner(u.Name), !other.RollingOut(), record.SiteOwner(other.Name) == record.SiteOwner(u.Name):
-		case other.Rollout.State == record.RolloutPending && !hasRolloutMove(other):
-			return blameLater
-		case record.SiteOwner(other.Name) == site.Owner && hasSite(u):
-			result = blameOwner
-		}
-	}
-	return result
 }
 
 // hasRolloutMove reports whether a unit is starting its new file on another machine.
