@@ -28,6 +28,8 @@ type ReleaseError struct {
 	Release record.Release
 	// Back is the release that has gone back. Its Number is 0 if there is no way back, as for the first release.
 	Back record.Release
+	// SiteProblem says that a site of the plan does not answer after the way back, and why. Otherwise it is "".
+	SiteProblem string
 
 	err error
 }
@@ -395,6 +397,9 @@ func (p *Plan) explainEnd(ctx context.Context, w *watcher) (isGood bool, _ error
 	}
 	if err := w.awaitRollback(ctx, w.client, p, w.options); err != nil {
 		return false, errors.Join(failure, err)
+	}
+	if failure.Back.Number != 0 {
+		failure.SiteProblem = lastingProblem(ctx, w.client, p.sites())
 	}
 	w.reportResult()
 	return false, failure

@@ -22,6 +22,9 @@ import (
 // data before it listens looks like a wrong address, so only time tells them apart.
 const siteStartLimit = 10 * time.Minute
 
+// siteReturnLimit is the time that a site gets to answer again after a failed release has gone back.
+const siteReturnLimit = 10 * time.Second
+
 // Sites returns the URLs of Host= in the launched units of the plan, without redirections and wildcards. It returns
 // none if the cluster has no HTTPS.
 func (p *Plan) Sites() (urls []string) {
@@ -109,6 +112,27 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 			return err
 		}
 	}
+}
+
+// lastingProblem returns the text of a problem that keeps one of the sites from answering for siteReturnLimit, or "".
+func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (text string) {
+	ctx, cancel := context.WithTimeout(ctx, siteReturnLimit)
+	defer cancel()
+	for len(sites) > 0 {
+		findings, err := c.Findings(ctx)
+		if err != nil {
+			break
+		}
+		obstacle, hasObstacle := siteObstacle(slices.DeleteFunc(findings, func(f record.Finding) bool { return !isAboutOneOf(sites, f) }))
+		text = ""
+		if obstacle.Problem {
+			text = obstacle.Text
+		}
+		if !hasObstacle || waiting.Sleep(ctx, 250*time.Millisecond) != nil {
+			break
+		}
+	}
+	return text
 }
 
 // siteLimit returns the time that the sites get after the units work. Each unit that the plan starts may be the slow one.

@@ -317,6 +317,26 @@ func TestEachApplyRepeatsTheFailedOrdersOfItsNames(t *testing.T) {
 	})
 }
 
+func TestAFailedReleaseTellsWhetherItsSiteIsStillDown(t *testing.T) {
+	t.Parallel()
+	for lasts, want := range map[time.Duration]string{0: "", time.Hour: "it is down"} {
+		simulate(t, func(w *world) {
+			finding := &siteFinding{}
+			defer w.serveFindings(finding)()
+			w.folderName = "shop"
+			w.deploy(siteFiles("", ""))
+			*finding = siteFinding{
+				Finding: record.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true},
+				until:   time.Now().Add(lasts),
+			}
+			_, err := w.apply(files(siteFiles("", "Fault=exit")), deploy.PlanOptions{})
+			if failure, ok := errors.AsType[*deploy.ReleaseError](err); !ok || failure.SiteProblem != want {
+				w.Errorf("got %#v, want a failed release with the problem %q", err, want)
+			}
+		})
+	}
+}
+
 func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 	t.Parallel()
 	const (

@@ -39,6 +39,9 @@ func (a *app) printOutcome(ctx context.Context, err error, result []deploy.Progr
 	if failure, hasFailed := errors.AsType[*deploy.ReleaseError](err); hasFailed {
 		a.printGoneBack(ctx, failure)
 		a.printResult(ctx, result)
+		if failure.SiteProblem != "" {
+			a.note("THE SITE IS STILL DOWN: %s", failure.SiteProblem)
+		}
 		a.printDataRollback(ctx, failure)
 		return
 	}
