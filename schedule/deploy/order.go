@@ -18,11 +18,11 @@ type Order struct {
 	// KeepsRunning is true if only the way of the clients changes.
 	KeepsRunning bool
 	First        unit.UpdateOrder
-	// Reason is a sentence about the unit, such as "it writes shop_uploads".
+	// Reason is a sentence about the unit, such as "it has the volume shop_uploads".
 	Reason string
 }
 
-// String returns a line such as "stop-first, because it writes shop_uploads", or "".
+// String returns a line such as "stop-first, because it has the volume shop_uploads", or "".
 func (o Order) String() string {
 	switch {
 	case o.KeepsRunning:

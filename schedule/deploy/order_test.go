@@ -115,7 +115,7 @@ func TestTheOrderOfAnUpdateFollowsFromItsFile(t *testing.T) {
 	const uploads = "volumes: [./uploads:/uploads]\n    "
 	for keys, c := range map[string]struct{ order, outcomes string }{
 		"":                    {"start-first, because it writes no volume", "served"},
-		uploads:               {"stop-first, because it writes shop.compose/uploads", "served held served"},
+		uploads:               {"stop-first, because it has the volume shop.compose/uploads", "served held served"},
 		"container_name: www": {"stop-first, because its container has the fixed name www", "served held served"},
 		"deploy: {update_config: {order: stop-first}}":                           {"stop-first, because its order is stop-first", "served held served"},
 		uploads + "deploy: {update_config: {order: start-first}}":                {"start-first, because its file says so", "served"},

@@ -228,7 +228,7 @@ func TestAWithdrawnUnitWaitsForItsConnectionsAndKeepsWhatItNeeds(t *testing.T) {
 func TestARolloutWarnsOfTheGapIfNoSecondCopyIsPossible(t *testing.T) {
 	for more, want := range map[string]string{
 		"MachineID=m1": "no other machine can take a second run", "AtMostOnce=yes": "it has AtMostOnce=",
-		"[Service]\nStateDirectory=web": "it writes /var/lib/web",
+		"[Service]\nStateDirectory=web": "it has the volume /var/lib/web",
 	} {
 		simulate(t, func(w *world) {
 			w.enableServices(nil)

@@ -51,7 +51,7 @@ func WhyOneRun(all []record.Unit, files ...record.Unit) string {
 			return "it is a job"
 		case order == unit.StartFirst:
 		case len(data) > 0:
-			return "it writes " + data[0].Name
+			return "it has the volume " + data[0].Name
 		case solewriter.Volume(u, all) != "":
 			return "it writes " + solewriter.Volume(u, all)
 		}
