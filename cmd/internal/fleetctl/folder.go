@@ -25,7 +25,7 @@ type folderFlags struct {
 	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
 	Env      []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
 	EnvFile  string   `placeholder:"FILE" help:"File in place of .env. It may lie outside the directory."`
-	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default with -f: the directory of the first file."`
+	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default: the directory of the first -f, or else the current one if it has a Compose file."`
 
 	services []string // count whatever their profile
 }
@@ -37,7 +37,10 @@ func (c *folderFlags) invocation() *compose.Invocation {
 // Validate is called by kong.
 func (c *folderFlags) Validate() error {
 	if c.Dir == "" && len(c.File) == 0 {
-		return errors.New(`expected "<dir>", or -f FILE`)
+		if !isInProject() {
+			return errors.New(`expected "<dir>", or -f FILE`)
+		}
+		c.Dir = "."
 	}
 	if c.Dir == "" {
 		return nil

@@ -26,9 +26,13 @@ func (f nameFlags) resolver(a *app) *deploy.Resolver {
 	return deploy.NewResolver(a.api, deploy.ResolverOptions{Application: f.Application, Project: projectHere})
 }
 
+func isInProject() bool {
+	return compose.Find(".") != "" || os.Getenv(composefile.FileVariable) != ""
+}
+
 // projectHere returns the Compose project of the current directory, or "".
 func projectHere(ctx context.Context) (string, error) {
-	if compose.Find(".") == "" && os.Getenv(composefile.FileVariable) == "" {
+	if !isInProject() {
 		return "", nil
 	}
 	project, err := compose.Load(ctx, ".", compose.Options{Invocation: &compose.Invocation{Shell: os.Environ()}})

@@ -36,7 +36,7 @@ func deployProject(t *testing.T) project {
 		"compose.yaml": {Data: []byte(`
 name: prod
 services:
-  db: {image: db, restart: always, x-fleet: {HealthGrace: 10ms}}
+  db: {image: db, restart: always, ports: ["5432:5432", "9187:9187"], x-fleet: {HealthGrace: 10ms}}
   web: {image: web, restart: always, expose: [80], depends_on: [db], deploy: {replicas: 2}, x-fleet: {HealthGrace: 10ms}}
   nightly: {image: job, x-fleet: {HealthGrace: 10ms}}`)},
 		"prod-nightly.timer": {Data: []byte("[Timer]\nOnCalendar=daily\n[X-Fleet]\nHealthGrace=10ms\n")},
@@ -190,6 +190,8 @@ func TestAProjectAsAUserOfComposeSeesIt(t *testing.T) {
 	const row = `APPLICATION +WORKS +URL +SURVIVES ITS MACHINE +BACKUP\nprod +%s .*`
 	p.want("ps --services", 0, "db\nnightly\nweb\n")
 	p.want("ps --no-legend --fields=service,state,image,ports web", 0, `(web\s+working\s+docker.io/library/web\S*\s+80/tcp\n){2}`)
+	p.want("ps --no-legend --fields=ports db", 0, `private:5432->5432/tcp, 0.0.0.0:9187->9187/tcp\n`)
+	p.want("apply -n --compose", 0, ".*Nothing to change\n")
 	p.want("-p prod ps --format json db", 0, `\[.*"service": "db",.*"kind": "working",.*\]\n`)
 	p.want("status", 0, fmt.Sprintf(row, "yes"))
 	p.want("status --cluster", 0, fmt.Sprintf(row, "yes")+"Everything runs as desired.\n")

@@ -152,7 +152,10 @@ func portsOf(u record.Unit) (all []string) {
 		if p.Port.UDP {
 			text = p.Port.String()
 		}
-		if p.Published.Port() != 0 {
+		switch {
+		case slices.Contains(u.Options.PrivatePorts, p):
+			text = fmt.Sprintf("private:%d->%s", p.Published.Port(), text)
+		case p.Published.Port() != 0:
 			text = p.Published.String() + "->" + text
 		}
 		all = append(all, text)

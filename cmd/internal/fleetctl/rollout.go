@@ -185,7 +185,7 @@ func (c *rolloutUndoCmd) confirm(ctx context.Context, a *app, plan *deploy.Plan,
 }
 
 func (a *app) noteDowngrade(name string) {
-	a.note("%s would get an older image on data that the newer one has worked on. It may fail, or damage the data.", name)
+	a.note("%s would get an older image on data that the newer one has worked on. If the update has changed the format of its volumes, it may fail, or damage them.", name)
 }
 
 // printWayBack prints the command that takes back the unfinished rollouts of a result, if there are any.

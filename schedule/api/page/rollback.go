@@ -174,7 +174,7 @@ func (s *snapshot) effectsOfRollback(plan record.RollbackPlan) (effects []string
 		}
 	}
 	for _, name := range plan.Downgrades {
-		effects = append(effects, name+" gets an older image on data that the newer one has worked on. It may fail, or damage the data.")
+		effects = append(effects, name+" gets an older image on data that the newer one has worked on. If the update has changed the format of its volumes, it may fail, or damage them.")
 	}
 	for _, text := range plan.Warnings {
 		effects = append(effects, "Warning: "+text+".")
