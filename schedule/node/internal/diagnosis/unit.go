@@ -24,7 +24,9 @@ func (s Status) publicPortWarnings() (all []record.Finding) {
 		})
 		// A machine may have got its public address after the start of the unit.
 		areKept := !slices.ContainsFunc(machines, func(m record.Machine) bool {
-			isOpen := func(state record.UnitState) bool { return state.Machine == m.ID && !state.State.KeepsPortsPrivate }
+			isOpen := func(state record.UnitState) bool {
+				return state.Machine == m.ID && state.State.Active == "active" && !state.State.KeepsPortsPrivate
+			}
 			return traffic.HasPublic([]record.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
 		})
 		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
