@@ -247,6 +247,33 @@ func TestARestoreNamesWhatTheRepositoryHasLost(t *testing.T) {
 	})
 }
 
+func TestAVolumeThatIsNewerThanABackupKeepsItsFiles(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.rest()
+		p.setRows(1, 2)
+		p.enableBackups()
+		at := time.Now()
+		time.Sleep(time.Minute)
+		p.locked(func() { p.allowsTornVolumes = true })
+		p.deploy(shopWith("Copies=2\n[Container]\nVolume=cache:/cache"))
+		time.Sleep(time.Minute)
+		p.setRows(1, 2, 3)
+		p.locked(func() { p.disks["m1"].at("cache").Rows["cache"] = []int{7} })
+
+		q := record.Recovery{Cause: record.MoveRestore, Volume: "cache", From: "m1"}
+		q.At = at
+		_, err := p.client.RecoverVolume(p.limited(), q, nil)
+		p.want(err, ".*failed: the oldest backup is from .*")
+		p.want(p.liveRows(), `\[1 2 3\]`)
+
+		q.Volume = "rows"
+		m, err := p.client.RecoverVolume(p.limited(), q, nil)
+		p.ok(err)
+		p.want(fmt.Sprint(m.Group.Newer, p.liveRows(), p.rowsOn("cache", "cache")), `\[cache\] \[1 2\] \[7\]`)
+	})
+}
+
 func TestEachFailureHasItsAdvice(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")

@@ -42,7 +42,9 @@ func (k *Keeper) Copy(ctx context.Context, m record.Move, progress func(record.M
 }
 
 // mayLackVolumes reports whether addNewVolumes completes the data of a move.
-func mayLackVolumes(m record.Move) bool { return m.Group.Undo != nil || m.Group.Source != nil }
+func mayLackVolumes(m record.Move) bool {
+	return m.Group.Volume != "" || m.Group.Undo != nil || m.Group.Source != nil
+}
 
 // lastWritesLimit is how long a fail-over waits for a source that may be back for a moment.
 const lastWritesLimit = 3 * time.Second

@@ -180,7 +180,7 @@ func (k *Keeper) findBackup(ctx context.Context, m record.Move, g record.VolumeG
 // restoreBackup makes the next epoch. It returns an accepted loss of files.
 func (k *Keeper) restoreBackup(ctx context.Context, m record.Move, g record.VolumeGroup, progress func(record.MoveProgress)) (loss, _ error) {
 	progress(record.MoveProgress{Step: stepLooking})
-	r, err := k.beginReading(ctx, m, g, m.Volumes[0], false)
+	r, err := k.beginReading(ctx, m, g, unit.Volume{Name: cmp.Or(m.Group.Volume, m.Volumes[0].Name)}, false)
 	if err != nil {
 		return nil, err
 	}

@@ -184,8 +184,8 @@ func (k *Keeper) followUnits(ctx context.Context, g record.VolumeGroup) error {
 	})
 }
 
-// addNewVolumes completes the next epoch of an undo, or of a restore from another application. The volumes that its
-// data lacks keep their present files. The units have stopped.
+// addNewVolumes completes the next epoch of a restore. The volumes that its data lacks keep their present files.
+// The units have stopped.
 func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil {
@@ -206,8 +206,10 @@ func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 				return fmt.Errorf("keep the files of volume %s: %w", v.Name, err)
 			}
 		}
-		_, err := k.Disk.Version(next)
-		return err
+		if _, err := k.Disk.Version(next); err != nil {
+			return err
+		}
+		return k.nameNewer(ctx, m, missing)
 	}
 	_, isUp := k.cache.Load().Machine(g.Machine)
 	switch h := g.Holder(k.self); {
@@ -219,4 +221,17 @@ func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 		return k.locked(ctx, g.ID, func() error { return add(h.Snapshot) })
 	}
 	return fmt.Errorf("volume %s is newer than the point, and is out of reach: bring it back, or forget it", missing[0].Name)
+}
+
+// nameNewer records the volumes that have kept their present files in a restore.
+func (k *Keeper) nameNewer(ctx context.Context, m record.Move, volumes []unit.Volume) error {
+	m, err := k.Registry.CurrentMove(ctx, m)
+	if err != nil {
+		return err
+	}
+	m.Group.Newer = nil
+	for _, v := range volumes {
+		m.Group.Newer = append(m.Group.Newer, v.Name)
+	}
+	return k.Registry.SetMove(ctx, m)
 }

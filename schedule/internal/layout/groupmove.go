@@ -85,6 +85,9 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 		if err == nil && m.Group.ID == "" {
 			m.Skipped = l.skippedVolumes(m)
 		}
+		if q.Cause == record.MoveRestore && m.Group.ID != "" {
+			m.Group.Volume = q.Volume
+		}
 	}
 	m.Group.RestoreOptions = q.RestoreOptions
 	if q.Undo {
