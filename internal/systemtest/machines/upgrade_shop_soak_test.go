@@ -56,6 +56,16 @@ $ strake https --all-machines && `+setOwnCertificate+` && fleetctl apply `+share
 $ strake grant add ci --role admin >/mnt/backup/ci && `+toRepository+`
 $ eventually strake status`)
 
+	// An update leaves a point that has the order of Ann, and no anchor.
+	transcript(t, cluster[r.indexOf("shop-db")], `
+$ curl -fsS -d customer=Ann -d product=rope 127.0.0.1:8000/orders
+$ echo "insert into products values ('anchor', 95);" >`+sharedShop+`/app/migrations/002-anchor.sql
+$ fleetctl apply `+sharedShop+` && curl -fsS 127.0.0.1:8000
+anchor
+$ fleetctl volume points shop_data | grep -o 'fleetctl volume undo shop_data --kept [a-z0-9]*' | tee /mnt/backup/undo
+\Afleetctl volume undo .*\n\z
+$ eventually strake status`)
+
 	onEach := func(command string) (outputs []string) {
 		for _, m := range cluster {
 			outputs = append(outputs, run(t, m, command))
@@ -80,7 +90,7 @@ $ eventually strake status`)
 $ new/strake upgrade --only $(hostname)
 ^Cluster level: 6$
 $ fleetctl apply `+sharedShop+`
-$ `+withOldGrant(home)+` backup
+$ `+withOldGrant(home)+` backup --test
 its restore is tested`)
 	awaitNewCopy(t, m)
 	r.wantGreenFor(cluster, 30*time.Second)
@@ -93,7 +103,7 @@ $ eventually strake status
 ^shop +yes +https://`+shopName+`
 $ ! strake upgrade /root/strake
 too old for cluster level
-$ `+withOldGrant(2)+` backup
+$ `+withOldGrant(2)+` backup --test
 its restore is tested`)
 	for _, m := range cluster {
 		transcript(t, m, "\n$ eventually curl -fsSk --connect-to ::127.0.0.1: https://"+shopName)
@@ -129,6 +139,18 @@ $ eventually strake status`)
 		t.Errorf("after the restore, got the orders %v, want at least %v and at most %v", restored, atLeast, atMost)
 	}
 	t.Logf("the old backup has %d of %d orders", len(restored), len(customers.acknowledged()))
+
+	// The point of the old release brings back its data, and its image.
+	transcript(t, m, `
+$ $(cat /mnt/backup/undo) --yes
+$ eventually strake status
+^shop +yes
+$ curl -fsS 127.0.0.1:8000 >page && grep rope page && ! grep anchor page
+$ fleetctl exec shop-web ls migrations
+\A001-tables.sql\n\z`)
+	if got := customers.stored(home); !slices.Equal(got, []string{"Ann"}) {
+		t.Errorf("after the undo, got the orders %v, want only that of Ann", got)
+	}
 
 	// The old backup has no images, but a later one has saved the same image.
 	for i := range cluster {
