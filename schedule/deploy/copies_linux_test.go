@@ -252,6 +252,26 @@ func TestTheStatusTellsTheTimeOfAFailOver(t *testing.T) {
 	})
 }
 
+func TestTheTimeOfAFailOverCountsEarlierAbsences(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2\nFailover=5min")
+		p.powerOff("m1")
+		time.Sleep(3 * time.Minute)
+		p.powerOn("m1")
+		time.Sleep(30 * time.Second)
+		p.powerOff("m1")
+		defer p.powerOn("m1")
+		_, rest, _ := strings.Cut(p.problems(), " at about ")
+		text, _, _ := strings.Cut(rest, " UTC")
+		announced, err := time.Parse(time.DateTime, text)
+		p.ok(err)
+		time.Sleep(time.Until(announced) - 11*time.Second)
+		p.want(p.group().Machine, "m1")
+		time.Sleep(21 * time.Second)
+		p.want(p.group().Machine, "m2")
+	})
+}
+
 func TestAGroupFailsOverAndKeepsTheUnsentRows(t *testing.T) {
 	faults := map[string]func(p *pools, on bool){
 		"power": func(p *pools, on bool) { map[bool]func(string){true: p.powerOff, false: p.powerOn}[on]("m1") },

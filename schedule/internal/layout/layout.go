@@ -44,7 +44,8 @@ type Layout struct {
 	below         map[string][]record.Volume // by each folder that contains them
 	on            map[string][]*Member       // by machine ID; the global units under ""
 
-	DownSince map[string]time.Time // by machine ID; it may lack machines that are down
+	// DownSince is by machine ID, and may lack machines that are down. Earlier absences that count for a fail-over move it back.
+	DownSince map[string]time.Time
 
 	Groups     record.VolumeGroups
 	Repository record.Repository

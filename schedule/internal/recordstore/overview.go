@@ -45,6 +45,12 @@ func (r *Registry) departures(ctx context.Context, c *Cache) (map[string]time.Ti
 			delete(downSince, e.Machine)
 		}
 	}
+	for _, g := range c.VolumeGroups() {
+		counted := r.Now().Add(-g.Outage)
+		if since, isDown := downSince[g.Machine]; isDown && counted.Before(since) {
+			downSince[g.Machine] = counted
+		}
+	}
 	return downSince, err
 }
 

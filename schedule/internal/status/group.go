@@ -75,7 +75,7 @@ func unreachableNotice(l *layout.Layout, g record.VolumeGroup) record.Finding {
 	}
 	when := fmt.Sprint("within ", g.Failover)
 	if since, isKnown := l.DownSince[g.Machine]; isKnown {
-		when = "at about " + wording.Time(since.Add(g.Failover)) // earlier losses can shorten the time
+		when = "at about " + wording.Time(since.Add(g.Failover))
 	}
 	n.Text = fmt.Sprintf("%s fails over to %s %s, because it %s", g.Subject(), l.MachineName(failover.To), when, cause)
 	n.Advice = fmt.Sprintf("Its units then start from the copy from %s. To do that now: fleetctl volume failover %s",
