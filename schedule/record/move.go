@@ -170,6 +170,9 @@ func (u Unit) IsSentBack() bool {
 // HoldsBack reports whether the move has failed in the present drain, so that its units stay on their machine.
 func (m Move) HoldsBack() bool { return m.Cause == MoveDrain && m.Phase == MoveFailed && !m.Dismissed }
 
+// shownNames is the number of volumes and units that the description of a large move names.
+const shownNames = 3
+
 // Describe returns a sentence such as "drain of web.service from m1 to m2: starting". The function
 // returns the name of a machine.
 func (m Move) Describe(name func(id string) string) string {
@@ -181,10 +184,14 @@ func (m Move) Describe(name func(id string) string) string {
 	for _, v := range m.Volumes {
 		what = append(what, v.Name)
 	}
+	what = append(what, m.Units...)
+	if len(what) > 2*shownNames {
+		what = append(what[:shownNames], fmt.Sprintf("and %d more", len(what)-shownNames))
+	}
 	if m.Message == "" {
 		m.Message = m.Progress.describe(m.Phase)
 	}
-	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(append(what, m.Units...), ", "), where, m.Phase, m.Message), ": ")
+	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(what, ", "), where, m.Phase, m.Message), ": ")
 }
 
 // MoveProgress tells how much of the data of a move is copied and verified. Both are estimates, in bytes.
