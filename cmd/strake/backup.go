@@ -176,6 +176,7 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 	c, err := cmd.enter(ctx, func(ctx context.Context, cfg node.Config) error {
 		o := node.RestoreOptions{Key: strings.TrimSpace(string(cmd.KeyFile)), NewKey: cmd.NewKey, Drill: cmd.Drill, History: cmd.History}
 		o.DrillAllow = cmd.DrillAllow
+		cfg.Progress = printStep // also in a script: it has the time of the backup
 		if cmd.From != "" {
 			return restoreFrom(ctx, cfg, r, at, o)
 		}
@@ -192,6 +193,7 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 	if err := warnOfOldCluster(ctx, c); err != nil {
 		return err
 	}
+	fmt.Println("The applications are as they were at the time of the backup. Repeat later deploys when the data is back.")
 	fmt.Println("Machines of the old cluster must run \"strake leave --force\" before they join.")
 	if cmd.From != "" {
 		fmt.Println("When the machines have joined, run \"fleetctl volume restore --all\", and then \"strake backup --to\" again.")
