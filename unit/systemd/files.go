@@ -224,9 +224,9 @@ func batch(names []string, fail func(name string, err error), do func(names []st
 	}
 }
 
-// writeFile replaces a file in one step. It creates missing directories.
+// writeFile replaces a file in one step. It creates missing directories. Calls may overlap, as the renewals of leases do.
 func writeFile(path, text string) error {
-	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Umask: true, Temp: ".new"})
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Umask: true})
 }
 
 func (r *Runner) paths(names []string) []string {
