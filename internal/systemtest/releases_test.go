@@ -55,7 +55,7 @@ func ok(t testing.TB, err error) {
 }
 
 // storedReleases have their data in testdata/releases. The first one has no strake, and v3 begins with the third one.
-var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21", "b5be10c5"}
+var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21", "b5be10c5", "0dc8d903"}
 
 // onFakeClock is clustertest.Run from today on, because the recorded certificates are not valid in 2000.
 func onFakeClock(t *testing.T, test func(testing.TB)) {

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
@@ -15,10 +16,13 @@ import (
 var recordRelease = flag.String("record", "", "`commit` whose machines TestRecordMachines records")
 
 // releasesWithPools have the files of two machines in ../testdata/releases.
-var releasesWithPools = []string{"762f4f21", "b5be10c5"}
+var releasesWithPools = []string{"762f4f21", "b5be10c5", "0dc8d903"}
 
 // hasWiki reports whether the record of a release has the Compose project wiki, which needs cluster level 6.
 func hasWiki(release string) bool { return release != "762f4f21" }
+
+// hasDiary reports whether the record of a release has the Compose project diary, which needs cluster level 7.
+func hasDiary(release string) bool { return slices.Index(releasesWithPools, release) >= 2 }
 
 const (
 	// storedFiles has all that Strake stores on a machine, with the data of Podman and of the registry.
@@ -26,6 +30,7 @@ const (
 	exactTar    = "tar --xattrs --xattrs-include='*' --numeric-owner --sparse -C /"
 	readShop    = "fleetctl exec db -- busybox cat /version /password /files/logo /rows/rows | xargs"
 	readWiki    = "fleetctl exec wiki-web -- busybox cat /edition /pages/page | xargs"
+	readDiary   = "fleetctl exec diary-app -- busybox cat /draft /run/secrets/token /files/note | xargs"
 	withGrant   = "fleetctl --endpoint https://10.77.0.1:49153 --token-file /mnt/backup/"
 )
 
@@ -56,6 +61,8 @@ func (s *site) extract(release string, machine int, paths string) {
 // The project wiki has had one update of its built image. Its file page has "old" in the point from before that
 // update, and "old new" in the live data and in the backups. The point would expire after a week, so the record
 // has it with a later end.
+//
+// The project diary has two releases, each with its own image and secret. Its volume is outside the pool.
 func TestRecordMachines(t *testing.T) {
 	if *recordRelease == "" {
 		t.Skip("needs the flag -record")
@@ -70,6 +77,9 @@ func TestRecordMachines(t *testing.T) {
 $ fleetctl apply wiki && podman exec wiki-web-1 busybox sh -c 'echo old >/pages/page'
 $ echo second >wiki/edition && fleetctl apply wiki && podman exec wiki-web-1 busybox sh -c 'echo new >>/pages/page'
 $ eventually ./keep-point.sh
+$ fleetctl apply diary && podman exec diary-app-1 busybox sh -c 'echo noted >/files/note'
+$ echo second >diary/draft && echo late >diary/token && fleetctl apply diary
+$ strake alerts --command 'cat >>/root/alerts'
 $ ./release.sh v1 && fleetctl secret set registry-auth <auth.json && echo hunter2 | fleetctl secret set db-password
 $ fleetctl apply shop && echo written >/var/lib/plain/note && ./release.sh v2
 $ for role in admin operate; do strake grant add $role --role $role >/mnt/backup/$role || exit; done
@@ -113,9 +123,7 @@ $ eventually `+readShop+`
 $ eventually strake status && systemctl is-active plain && cat /var/lib/plain/note
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
 ^written$
-$ fleetctl apply -n shop && fleetctl application list --no-legend
-# The next apply writes the new defaults.
-^replace plain.service$
+$ fleetctl application list --no-legend
 ^shop\s.*db.container,plain.service$
 $ fleetctl volume restore rows --to /root/kept --kept $(fleetctl volume list | awk '/former data/ {print $1}') && xargs <kept/rows/rows
 ^one two kept$
@@ -125,16 +133,29 @@ $ ! `+withGrant+`operate backup && `+withGrant+`admin backup --test && fleetctl 
 its restore is tested
 grant admin has asked for a backup
 $ fleetctl volume move rows m2 && `+readShop+`
-^v1 hunter2 logo one two live$
-$ fleetctl stop plain && rm -r /var/lib/plain && mkdir /var/lib/plain && fleetctl start --no-block plain
-$ eventually ! strake status
-# The new folder lacks the recorded epoch.
-fleetctl volume accept /var/lib/plain`)
+^v1 hunter2 logo one two live$`)
+			if hasDiary(release) {
+				useRecordedDiary(t, m)
+			} else {
+				useServiceOutsideThePool(t, m)
+			}
 			if hasWiki(release) {
 				useRecordedWiki(t, m)
 			}
 		})
 	}
+}
+
+// useServiceOutsideThePool uses a service from before the safe defaults.
+func useServiceOutsideThePool(t *testing.T, m *machinelab.Machine) {
+	transcript(t, m, `
+$ fleetctl apply -n shop
+# The next apply writes the new defaults.
+^replace plain.service$
+$ fleetctl stop plain && rm -r /var/lib/plain && mkdir /var/lib/plain && fleetctl start --no-block plain
+$ eventually ! strake status
+# The new folder lacks the recorded epoch.
+fleetctl volume accept /var/lib/plain`)
 }
 
 // useRecordedWiki uses the record of a build, the images that m2 keeps, and the point from before an update.
@@ -146,6 +167,20 @@ $ fleetctl volume move wiki_pages m2 && `+readWiki+`
 ^second old new$
 $ fleetctl volume move wiki_pages m1 && fleetctl volume undo wiki_pages && `+readWiki+`
 ^first old$`)
+}
+
+// useRecordedDiary uses the receiver of alerts, and the image and the secret of an earlier release.
+func useRecordedDiary(t *testing.T, m *machinelab.Machine) {
+	transcript(t, m, `
+$ strake alerts
+the command: cat >>/root/alerts$
+$ echo second >diary/draft && echo late >diary/token && fleetctl apply diary && fleetctl apply -n shop
+\A(Nothing to change\n){2}\z
+$ `+readDiary+`
+^second late noted$
+$ fleetctl rollback diary --yes && `+readDiary+`
+^Release 3 of diary goes back to 1$
+^first early noted$`)
 }
 
 func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
@@ -170,6 +205,11 @@ $ fleetctl volume restore rows --at $(cat /mnt/backup/first) --to /root/first &&
 				transcript(t, m, `
 $ fleetctl volume restore wiki_pages --to /root/pages && xargs <pages/wiki_pages/page
 ^old new$`)
+			}
+			if hasDiary(release) { // only the repository has the image
+				transcript(t, m, `
+$ fleetctl volume restore --yes diary_files && `+readDiary+`
+^second late noted$`)
 			}
 		})
 	}
