@@ -81,6 +81,7 @@ func changeFaults(before, after record.VolumeGroup) (all []string) {
 // Tidy follows each transition, and returns the TTL of the record. A group without volumes has ended.
 func Tidy(g *record.VolumeGroup) (ttl time.Duration) {
 	g.Covered = g.Covered[max(0, len(g.Covered)-maxCovered):]
+	separateKept(g)
 	if len(g.Volumes) > 0 {
 		return 0
 	}
@@ -89,4 +90,16 @@ func Tidy(g *record.VolumeGroup) (ttl time.Duration) {
 		return 0
 	}
 	return endedTTL
+}
+
+// separateKept gives each kept data a name of its own. One version of the data can be kept twice, for example on
+// the former source and as a copy. A command for one of them must not reach the other.
+func separateKept(g *record.VolumeGroup) {
+	g.Kept = slices.Clone(g.Kept)
+	for i, k := range g.Kept {
+		isTaken := func(o record.KeptData) bool { return o.Name == g.Kept[i].Name }
+		for n := 2; slices.ContainsFunc(g.Kept[:i], isTaken); n++ {
+			g.Kept[i].Name = fmt.Sprint(k.Name, "-", n)
+		}
+	}
 }

@@ -3,6 +3,7 @@ package transition_test
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -116,6 +117,22 @@ func TestOnlySnapshotsThatTheLiveDataContinuesAreCovered(t *testing.T) {
 
 func running(name string, application record.ApplicationName, file byte) record.Unit {
 	return record.Unit{Name: name, Application: application, Hash: unit.Hash{file}, DesiredState: record.Launched}
+}
+
+func TestForgettingLostKeptDataSparesItsCopy(t *testing.T) {
+	g := record.VolumeGroup{ID: "g"}
+	for _, machine := range []string{"m1", "m2", "m3"} {
+		transition.Kept(&g, "e", record.KeptData{Name: "e-7", Machine: machine, Snapshot: "g/kept-e-7-" + machine[1:]})
+		transition.Tidy(&g)
+	}
+	transition.KeptForgotten(&g, "e-7")
+	var got []string
+	for _, k := range g.Kept {
+		got = append(got, k.Name+" on "+k.Machine)
+	}
+	if want := []string{"e-7-2 on m2", "e-7-3 on m3"}; !slices.Equal(got, want) || len(g.Covered) != 1 {
+		t.Errorf("got %q with %q given up, want %q and one snapshot given up", got, g.Covered, want)
+	}
 }
 
 func TestANewFileOfTheApplicationNeedsAPoint(t *testing.T) {
