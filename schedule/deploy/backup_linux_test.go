@@ -274,6 +274,28 @@ func TestAVolumeThatIsNewerThanABackupKeepsItsFiles(t *testing.T) {
 	})
 }
 
+// The machine with the former data may be dead, although its lease has not ended.
+func TestACopyOfFormerDataGoesOnlyIfItsOriginalIsInReach(t *testing.T) {
+	for isInReach, want := range map[bool]string{true: `\[m1\]`, false: `\[m1 m2\]`} {
+		t.Run(fmt.Sprint(isInReach), func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open("Copies=2")
+				p.rest()
+				p.setRows(1, 2)
+				time.Sleep(time.Minute)
+				p.locked(func() { p.closed = map[[2]string]bool{{"m2", "m1"}: !isInReach} })
+				p.ok(p.recover(record.MoveRestore, record.RestoreOptions{}))
+				time.Sleep(3 * time.Minute)
+				var keepers []string
+				for _, kept := range p.group().Kept {
+					keepers = append(keepers, kept.Machine)
+				}
+				p.want(keepers, want)
+			})
+		})
+	}
+}
+
 func TestEachFailureHasItsAdvice(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")

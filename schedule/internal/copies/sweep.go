@@ -122,7 +122,7 @@ func (s sweep) hasRecovered(h record.Holder) bool {
 }
 
 func (s sweep) visit(ctx context.Context, o subvolume) error {
-	switch f := fateOf(s.evidenceOf(o)); {
+	switch f := fateOf(s.evidenceOf(ctx, o)); {
 	case f == goesAsEnded && !s.wasRecorded(o):
 		point, _ := s.describeKept(o.name, o) // the volumes only add to the text
 		if err := s.recordEnd(ctx, point, "it has had no record for seven days"); err != nil {
@@ -145,7 +145,7 @@ func (s sweep) visit(ctx context.Context, o subvolume) error {
 	return nil
 }
 
-func (s sweep) evidenceOf(o subvolume) evidence {
+func (s sweep) evidenceOf(ctx context.Context, o subvolume) evidence {
 	g := s.g
 	isMember := g.Machine == s.self || g.Holder(s.self) != nil
 	isCopy := slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Snapshot == o.name })
@@ -161,7 +161,7 @@ func (s sweep) evidenceOf(o subvolume) evidence {
 		isAwaited:     s.isMoving(o.epoch),
 		hasBegun:      slices.Contains(g.Covered, epoch.Live(g.ID, o.epoch)),
 		isForgotten:   slices.Contains(g.Covered, o.name),
-		isSuperseded:  s.isSuperseded(o),
+		isSuperseded:  o.kind == "snap" && s.isSuperseded(ctx, o),
 		hasEnded:      s.hasEnded(o),
 		isRemoved:     removal.IsReady,
 		awaitsRemoval: removal.ID != "" && !removal.IsReady,
@@ -230,21 +230,22 @@ func (s sweep) isMoving(epoch string) bool {
 	})
 }
 
-func (s sweep) isSuperseded(o subvolume) bool {
-	names := slices.Clone(s.g.Covered)
-	for _, kept := range s.g.Kept {
-		_, isUp := s.cache.Load().Machine(kept.Machine)
-		if kept.Update == nil && isUp && !kept.IsMissing {
-			names = append(names, kept.Snapshot)
-		}
-	}
+func (s sweep) isSuperseded(ctx context.Context, o subvolume) bool {
 	for _, other := range s.all {
 		isLater := other.kind == "live" || other.version > o.version
 		if other.epoch == o.epoch && isLater && other.kind != "undo" { // such a point does not last
 			return true
 		}
 	}
-	return slices.ContainsFunc(names, func(name string) bool { return parse(name).covers(o) })
+	covers := func(name string) bool { return parse(name).covers(o) }
+	isInReach := func(kept record.KeptData) bool {
+		m, isUp := s.cache.Load().Machine(kept.Machine)
+		// A dead machine counts as up until its lease ends.
+		return isUp && (kept.Machine == s.self || s.Answers(ctx, m.Endpoint))
+	}
+	return slices.ContainsFunc(s.g.Covered, covers) || slices.ContainsFunc(s.g.Kept, func(kept record.KeptData) bool {
+		return kept.Update == nil && !kept.IsMissing && covers(kept.Snapshot) && isInReach(kept)
+	})
 }
 
 // retire deletes the live data of a past epoch when its units have stopped. It keeps a snapshot of unsent writes.
