@@ -52,13 +52,24 @@ type UnitStatus struct {
 	ActualState record.State `json:"currentState,omitempty"`
 	// NoStandby is [record.UnitSummary.NoStandby].
 	NoStandby string `json:"noStandby,omitempty"`
+	// PrivateOn has the IDs of the machines on which the unit has [unit.State.KeepsPortsPrivate].
+	PrivateOn []string `json:"privateOn,omitempty"`
+}
+
+func privateOn(u record.UnitSummary) (machines []string) {
+	for _, s := range u.States {
+		if s.State.KeepsPortsPrivate {
+			machines = append(machines, s.Machine)
+		}
+	}
+	return machines
 }
 
 // statusOf returns what follows from an overview alone.
 func statusOf(o status.Overview) Status {
 	s := Status{Units: map[string]UnitStatus{}, Machines: map[string]MachineStatus{}, States: map[string][]UnitState{}, Moves: o.Moves}
 	for _, u := range o.Units {
-		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.NextRun, u.ActualState, u.NoStandby}
+		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.NextRun, u.ActualState, u.NoStandby, privateOn(u)}
 		if u.Rollout != nil {
 			s.Rollouts = append(s.Rollouts, rolloutOf(*u.Rollout))
 		}

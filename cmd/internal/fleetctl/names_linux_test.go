@@ -14,11 +14,13 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+	"time"
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
 )
 
@@ -26,12 +28,13 @@ import (
 type project struct {
 	*testing.T
 	dir, socket string
+	runner      *unitmemory.Runner
 }
 
 func deployProject(t *testing.T) project {
 	t.Parallel()
 	root := t.TempDir()
-	p := project{t, filepath.Join(root, "checkout"), filepath.Join(root, "s")}
+	p := project{t, filepath.Join(root, "checkout"), filepath.Join(root, "s"), unitmemory.New()}
 	p.ok(os.CopyFS(p.dir, fstest.MapFS{
 		"compose.yaml": {Data: []byte(`
 name: prod
@@ -43,7 +46,7 @@ services:
 	}))
 	store := memory.New()
 	reg := registry.New(store, registry.Config{SecretKey: rand.Text()})
-	f, err := fleet.Open(t.Context(), fleet.Config{Registry: reg, Runner: unitmemory.New(), Machine: record.Machine{ID: "m1"}})
+	f, err := fleet.Open(t.Context(), fleet.Config{Registry: reg, Runner: p.runner, Machine: record.Machine{ID: "m1"}})
 	p.ok(err)
 	listener, err := net.Listen("unix", p.socket)
 	p.ok(err)
@@ -185,12 +188,30 @@ func TestDestroyAsksUnlessEachNameIsAUnit(t *testing.T) {
 	p.want("ps", 1, "The project prod of this directory is not deployed.*")
 }
 
+// A machine may have got its public address after the start of the unit.
+func TestAPortIsMarkedOnlyWhileItsMachineKeepsItPrivate(t *testing.T) {
+	p := deployProject(t)
+	const ports = "ps --no-legend --fields=ports db"
+	p.want(ports, 0, `0.0.0.0:5432->5432/tcp, 0.0.0.0:9187->9187/tcp\n`)
+
+	states, err := p.runner.States(t.Context())
+	p.ok(err)
+	db := states[slices.IndexFunc(states, func(s unit.State) bool { return s.Name == "prod-db.container" })]
+	db.KeepsPortsPrivate = true
+	p.ok(p.runner.SetStates(db))
+	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
+		if out, _ := p.run(ports); strings.Contains(out, "private") {
+			break
+		}
+	}
+	p.want(ports, 0, `private:5432->5432/tcp, 0.0.0.0:9187->9187/tcp\n`)
+}
+
 func TestAProjectAsAUserOfComposeSeesIt(t *testing.T) {
 	p := deployProject(t)
 	const row = `APPLICATION +WORKS +URL +SURVIVES ITS MACHINE +BACKUP\nprod +%s .*`
 	p.want("ps --services", 0, "db\nnightly\nweb\n")
 	p.want("ps --no-legend --fields=service,state,image,ports web", 0, `(web\s+working\s+docker.io/library/web\S*\s+80/tcp\n){2}`)
-	p.want("ps --no-legend --fields=ports db", 0, `private:5432->5432/tcp, 0.0.0.0:9187->9187/tcp\n`)
 	p.want("apply -n --compose", 0, ".*Nothing to change\n")
 	p.want("-p prod ps --format json db", 0, `\[.*"service": "db",.*"kind": "working",.*\]\n`)
 	p.want("status", 0, fmt.Sprintf(row, "yes"))

@@ -126,12 +126,13 @@ func psRows(all []api.Unit, status api.Status) (rows []psRow) {
 	}
 	for _, u := range all {
 		stored, _ := u.Stored() // an invalid file has no images and ports
-		row := psRow{Unit: u.Name, Application: u.Application, Ports: portsOf(stored)}
+		row := psRow{Unit: u.Name, Application: u.Application}
 		row.Service = cmp.Or(stored.Profile.Compose.Name, unit.Name(u.Name).Prefix())
 		for _, use := range stored.Profile.Images {
 			row.Images = append(row.Images, use.Name)
 		}
 		for _, row.Verdict = range status.Units[u.Name].Verdicts {
+			row.Ports = portsOf(stored, slices.Contains(status.Units[u.Name].PrivateOn, row.Verdict.Machine))
 			if !hasJob[u.Name] || !row.Verdict.OK {
 				rows = append(rows, row)
 			}
@@ -141,7 +142,7 @@ func psRows(all []api.Unit, status api.Status) (rows []psRow) {
 }
 
 // portsOf returns the sites of a unit, and then its ports as Docker prints them.
-func portsOf(u record.Unit) (all []string) {
+func portsOf(u record.Unit, keepsPrivate bool) (all []string) {
 	for _, r := range u.Options.Routes {
 		if r.Redirect == "" {
 			all = distinct.Append(all, r.Frontend.String())
@@ -153,7 +154,7 @@ func portsOf(u record.Unit) (all []string) {
 			text = p.Port.String()
 		}
 		switch {
-		case slices.Contains(u.Options.PrivatePorts, p):
+		case keepsPrivate && slices.Contains(u.Options.PrivatePorts, p):
 			text = fmt.Sprintf("private:%d->%s", p.Published.Port(), text)
 		case p.Published.Port() != 0:
 			text = p.Published.String() + "->" + text
