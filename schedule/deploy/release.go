@@ -399,7 +399,9 @@ func (p *Plan) explainEnd(ctx context.Context, w *watcher) (isGood bool, _ error
 		return false, errors.Join(failure, err)
 	}
 	if failure.Back.Number != 0 {
-		failure.SiteProblem = lastingProblem(ctx, w.client, p.sites())
+		if failure.SiteProblem, err = lastingProblem(ctx, w.client, p.sites()); err != nil {
+			w.report(Event{Warning: &Warning{Text: err.Error()}})
+		}
 	}
 	w.reportResult()
 	return false, failure

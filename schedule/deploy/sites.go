@@ -86,12 +86,7 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 	begin := time.Now()
 	isAnnounced := false
 	for {
-		findings, err := c.Findings(ctx)
-		if errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell
-			return nil
-		}
-		findings = slices.DeleteFunc(findings, func(f record.Finding) bool { return !isAboutOneOf(sites, f) })
-		obstacle, hasObstacle := siteObstacle(findings)
+		obstacle, hasObstacle, err := siteObstacle(ctx, c, sites)
 		switch isLate := time.Since(begin) >= limit; {
 		case err == nil && !hasObstacle:
 			return nil
@@ -115,24 +110,33 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 }
 
 // lastingProblem returns the text of a problem that keeps one of the sites from answering for siteReturnLimit, or "".
-func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (text string) {
+// If the cluster gives no answer in that time, it returns an error.
+func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (text string, _ error) {
+	if len(sites) == 0 {
+		return "", nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, siteReturnLimit)
 	defer cancel()
-	for len(sites) > 0 {
-		findings, err := c.Findings(ctx)
-		if err != nil {
-			break
+	isKnown := false
+	for {
+		obstacle, hasObstacle, err := siteObstacle(ctx, c, sites)
+		if err == nil {
+			isKnown, text = true, ""
+			if !hasObstacle {
+				return "", nil
+			}
+			if obstacle.Problem {
+				text = obstacle.Text
+			}
 		}
-		obstacle, hasObstacle := siteObstacle(slices.DeleteFunc(findings, func(f record.Finding) bool { return !isAboutOneOf(sites, f) }))
-		text = ""
-		if obstacle.Problem {
-			text = obstacle.Text
+		if waiting.Sleep(ctx, 250*time.Millisecond) == nil {
+			continue
 		}
-		if !hasObstacle || waiting.Sleep(ctx, 250*time.Millisecond) != nil {
-			break
+		if !isKnown {
+			return "", fmt.Errorf("the state of the sites is unknown: %w", err)
 		}
+		return text, nil
 	}
-	return text
 }
 
 // siteLimit returns the time that the sites get after the units work. Each unit that the plan starts may be the slow one.
@@ -150,13 +154,17 @@ func isAboutOneOf(sites []unit.Frontend, f record.Finding) bool {
 	return slices.ContainsFunc(sites, func(site unit.Frontend) bool { return site.String() == f.Subject })
 }
 
-// siteObstacle returns the first finding that says that a site does not answer, or not yet. A certificate and a
-// firewall are no part of a plan.
-func siteObstacle(findings []record.Finding) (_ record.Finding, ok bool) {
+// siteObstacle returns the first finding that says that one of the sites does not answer, or not yet. A certificate
+// and a firewall are no part of a plan.
+func siteObstacle(ctx context.Context, c *api.Client, sites []unit.Frontend) (_ record.Finding, ok bool, _ error) {
+	findings, err := c.Findings(ctx)
+	if errors.Is(err, errors.ErrUnsupported) { // a server without findings cannot tell
+		return record.Finding{}, false, nil
+	}
 	for _, f := range findings {
-		if code.Of(f.Code).IsUnanswered {
-			return f, true
+		if isAboutOneOf(sites, f) && code.Of(f.Code).IsUnanswered {
+			return f, true, nil
 		}
 	}
-	return record.Finding{}, false
+	return record.Finding{}, false, err
 }

@@ -272,9 +272,14 @@ func TestANewLeaderContinuesTheTrialOfASite(t *testing.T) {
 type siteFinding struct {
 	record.Finding
 	until time.Time
+	// failsUntil ends a time in which the findings are unknown.
+	failsUntil time.Time
 }
 
 func (f *siteFinding) Findings(context.Context) ([]record.Finding, error) {
+	if time.Now().Before(f.failsUntil) {
+		return nil, errors.New("no findings")
+	}
 	if f.Code == "" || time.Now().After(f.until) {
 		return nil, nil
 	}
@@ -335,6 +340,22 @@ func TestAFailedReleaseTellsWhetherItsSiteIsStillDown(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAFailedReleaseSaysThatItsSiteIsUnknown(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		finding := &siteFinding{}
+		defer w.serveFindings(finding)()
+		w.folderName = "shop"
+		w.deploy(siteFiles("", ""))
+		finding.failsUntil = time.Now().Add(time.Hour)
+		_, warnings, err := w.applySite(siteFiles("", "Fault=exit"))
+		if _, hasFailed := errors.AsType[*deploy.ReleaseError](err); !hasFailed {
+			w.Errorf("got %#v, want a failed release", err)
+		}
+		w.want(warnings, `\[the state of the sites is unknown: .+\]`)
+	})
 }
 
 func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
@@ -404,7 +425,7 @@ func TestTheWaitForASiteIsShortIfNoUnitCanStillMendIt(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(w *world) {
 		finding := record.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true}
-		defer w.serveFindings(&siteFinding{finding, time.Now().Add(time.Hour)})()
+		defer w.serveFindings(&siteFinding{Finding: finding, until: time.Now().Add(time.Hour)})()
 		time.AfterFunc(time.Minute, func() { _ = w.reg.DestroyUnit(w.Context(), "api.service") }) // the result shows it
 		begin := time.Now()
 		_, _, err := w.applySite(siteFiles("", ""))
