@@ -270,7 +270,7 @@ func TestAVolumeThatIsNewerThanABackupKeepsItsFiles(t *testing.T) {
 		q.Volume = "rows"
 		m, err := p.client.RecoverVolume(p.limited(), q, nil)
 		p.ok(err)
-		p.want(fmt.Sprint(m.Group.Newer, p.liveRows(), p.rowsOn("cache", "cache")), `\[cache\] \[1 2\] \[7\]`)
+		p.want(fmt.Sprint(m.Skipped, p.liveRows(), p.rowsOn("cache", "cache")), `\[cache\] \[1 2\] \[7\]`)
 	})
 }
 

@@ -53,8 +53,8 @@ type Move struct {
 	Progress MoveProgress  `json:"progress,omitzero"`
 	// Group is set if the Volumes are in a pool.
 	Group GroupMove `json:"group,omitzero"`
-	// Skipped names the Volumes for which a restore without a Group, or with a Source, reads no data. They stay as they
-	// are, or begin empty on another machine. It is set from cluster level 7 on.
+	// Skipped names the Volumes for which a restore reads no data. They stay as they are, or without a Group begin empty
+	// on another machine. The target adds those that are newer than the data. It is set from cluster level 7 on.
 	Skipped []string `json:"skipped,omitempty"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`

@@ -31,8 +31,6 @@ type GroupMove struct {
 	Lost string `json:"lost,omitempty"`
 	// Volume is the volume that the request for a restore has named. The data must have it.
 	Volume string `json:"volume,omitempty"`
-	// Newer names the volumes of the group that the data of a restore lacks. They keep their present files.
-	Newer []string `json:"newer,omitempty"`
 	// Undo is set if a restore also brings back the units. It must not be modified.
 	Undo *Undo `json:"undo,omitempty"`
 	RestoreOptions

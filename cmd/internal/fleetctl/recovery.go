@@ -189,8 +189,10 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 		return
 	}
 	a.say("Volume %s is on %s, with the data from %s", r.Volume.Name, to, origin)
-	for _, name := range data.Newer {
-		a.say("Volume %s keeps its present files, because that data is from before it", name)
+	if data.ID != "" || r.Move.From == r.Move.To {
+		for _, name := range r.Move.Skipped {
+			a.say("Volume %s keeps its present files, because that data lacks it", name)
+		}
 	}
 	if data.ID == "" && r.Move.From == r.Move.To {
 		a.say("The former files stay beside it, in a folder whose name ends with .kept-1 or a later number")

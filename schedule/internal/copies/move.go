@@ -41,7 +41,8 @@ func (k *Keeper) Copy(ctx context.Context, m record.Move, progress func(record.M
 	return nil
 }
 
-// mayLackVolumes reports whether addNewVolumes completes the data of a move.
+// mayLackVolumes reports whether addNewVolumes completes the data of a move. That is so for each restore that says
+// which data it needs. One that a machine with 0.4.0 has planned does not, so it needs all volumes.
 func mayLackVolumes(m record.Move) bool {
 	return m.Group.Volume != "" || m.Group.Undo != nil || m.Group.Source != nil
 }

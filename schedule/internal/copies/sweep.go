@@ -233,7 +233,8 @@ func (s sweep) isMoving(epoch string) bool {
 func (s sweep) isSuperseded(ctx context.Context, o subvolume) bool {
 	for _, other := range s.all {
 		isLater := other.kind == "live" || other.version > o.version
-		if other.epoch == o.epoch && isLater && other.kind != "undo" { // such a point does not last
+		lasts := other.kind != "undo"
+		if other.epoch == o.epoch && isLater && lasts {
 			return true
 		}
 	}
@@ -243,9 +244,16 @@ func (s sweep) isSuperseded(ctx context.Context, o subvolume) bool {
 		// A dead machine counts as up until its lease ends.
 		return isUp && (kept.Machine == s.self || s.Answers(ctx, m.Endpoint))
 	}
-	return slices.ContainsFunc(s.g.Covered, covers) || slices.ContainsFunc(s.g.Kept, func(kept record.KeptData) bool {
-		return kept.Update == nil && !kept.IsMissing && covers(kept.Snapshot) && isInReach(kept)
-	})
+	if slices.ContainsFunc(s.g.Covered, covers) {
+		return true
+	}
+	for _, kept := range s.g.Kept {
+		lasts := kept.Update == nil && !kept.IsMissing
+		if lasts && covers(kept.Snapshot) && isInReach(kept) {
+			return true
+		}
+	}
+	return false
 }
 
 // retire deletes the live data of a past epoch when its units have stopped. It keeps a snapshot of unsent writes.

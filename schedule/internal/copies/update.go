@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
@@ -209,7 +210,7 @@ func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 		if _, err := k.Disk.Version(next); err != nil {
 			return err
 		}
-		return k.nameNewer(ctx, m, missing)
+		return k.recordSkipped(ctx, m, missing)
 	}
 	_, isUp := k.cache.Load().Machine(g.Machine)
 	switch h := g.Holder(k.self); {
@@ -223,15 +224,15 @@ func (k *Keeper) addNewVolumes(ctx context.Context, m record.Move) error {
 	return fmt.Errorf("volume %s is newer than the point, and is out of reach: bring it back, or forget it", missing[0].Name)
 }
 
-// nameNewer records the volumes that have kept their present files in a restore.
-func (k *Keeper) nameNewer(ctx context.Context, m record.Move, volumes []unit.Volume) error {
+// recordSkipped names the volumes that have kept their present files in a restore.
+func (k *Keeper) recordSkipped(ctx context.Context, m record.Move, volumes []unit.Volume) error {
 	m, err := k.Registry.CurrentMove(ctx, m)
 	if err != nil {
 		return err
 	}
-	m.Group.Newer = nil
+	m.Skipped = slices.Clone(m.Skipped)
 	for _, v := range volumes {
-		m.Group.Newer = append(m.Group.Newer, v.Name)
+		m.Skipped = distinct.Append(m.Skipped, v.Name)
 	}
 	return k.Registry.SetMove(ctx, m)
 }
