@@ -3,7 +3,7 @@ module github.com/strakeproject/strake
 go 1.27.0
 
 require (
-	filippo.io/age v1.3.2
+	filippo.io/age v1.4.0
 	github.com/alecthomas/kong v1.17.0
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/cockroachdb/datadriven v1.0.3
@@ -14,7 +14,7 @@ require (
 	github.com/distribution/reference v0.7.0
 	github.com/docker/go-units v0.5.0
 	github.com/godbus/dbus/v5 v5.2.4
-	github.com/google/nftables v0.3.0
+	github.com/google/nftables v0.4.0
 	github.com/klauspost/compress v1.21.1
 	github.com/mdlayher/netlink v1.11.2
 	github.com/miekg/dns v1.1.76
@@ -23,7 +23,7 @@ require (
 	github.com/prometheus/procfs v0.23.0
 	github.com/rogpeppe/go-internal v1.16.0
 	github.com/sirupsen/logrus v1.10.3
-	github.com/vbatts/tar-split v0.12.5
+	github.com/vbatts/tar-split v0.13.0
 	github.com/vishvananda/netlink v1.3.1
 	github.com/vishvananda/netns v0.0.5
 	go.etcd.io/bbolt v1.5.1

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -18,9 +17,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Nftables returns a connection that gives each request a deadline.
-func Nftables() (*nftables.Conn, error) {
-	return nftables.New(nftables.WithSockOptions(func(c *netlink.Conn) error { return c.SetDeadline(time.Now().Add(Timeout)) }))
+// Nftables returns a connection whose transactions may have the addresses of a whole cluster.
+//
+// It has no deadline. The kernel answers within the call that sends a request, and the library never waits for more.
+// But it would repeat its read for ever if the process had stood still until after a deadline.
+func Nftables(options ...nftables.ConnOption) (*nftables.Conn, error) {
+	// The kernel allocates only what it uses. In a user namespace it grants less, which is enough for about a hundred rules.
+	const wholeTransaction = 256 << 20
+	enlarge := nftables.WithSockOptions(func(c *netlink.Conn) error {
+		return errors.Join(c.SetReadBuffer(wholeTransaction), c.SetWriteBuffer(wholeTransaction))
+	})
+	return nftables.New(append(options, enlarge)...)
 }
 
 // NewRule returns an nftables rule with a comment. SameRules compares only comments, so the comments of a
@@ -99,8 +106,8 @@ func CommentOf(r *nftables.Rule) string {
 // AddRules appends rules to a chain.
 func AddRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule) {
 	for _, r := range rules {
-		r.Table, r.Chain = chain.Table, chain
-		conn.AddRule(r)
+		// The library gives the rule its handle. With that, a second use would replace a rule.
+		conn.AddRule(&nftables.Rule{Table: chain.Table, Chain: chain, Exprs: r.Exprs, UserData: r.UserData})
 	}
 }
 

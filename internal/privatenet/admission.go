@@ -74,7 +74,7 @@ func ApplyAdmission(a Admission) error {
 
 // write replaces one table in one transaction, unless its chain "entry" has the same checksum.
 func (a Admission) write(family nftables.TableFamily, bridges []string) error {
-	conn, err := largeTransactions()
+	conn, err := kernel.Nftables()
 	if err != nil {
 		return err
 	}
@@ -144,18 +144,13 @@ func entryOf(table *nftables.Table, bridges []string) (*nftables.Chain, []*nftab
 
 // queueSets adds the sets to a transaction, and returns the rules of the chain "admit".
 func (a Admission) queueSets(conn *nftables.Conn, table *nftables.Table) (rules []*nftables.Rule, err error) {
-	var lastID uint32 // package nftables would count the sets of all goroutines without a lock
 	lookUp := func(name string, keyType nftables.SetDatatype, keys [][]byte) *expr.Lookup {
-		lastID++
-		set := &nftables.Set{Table: table, ID: lastID, Name: name, KeyType: keyType}
-		err = errors.Join(err, conn.AddSet(set, nil))
-		for some := range slices.Chunk(keys, 1000) { // the length of a netlink attribute has 16 bits
-			var elements []nftables.SetElement
-			for _, key := range some {
-				elements = append(elements, nftables.SetElement{Key: key})
-			}
-			err = errors.Join(err, conn.SetAddElements(set, elements))
+		var elements []nftables.SetElement
+		for _, key := range keys {
+			elements = append(elements, nftables.SetElement{Key: key})
 		}
+		set := &nftables.Set{Table: table, Name: name, KeyType: keyType}
+		err = errors.Join(err, conn.AddSet(set, elements))
 		return &expr.Lookup{SourceRegister: 1, SetName: set.Name, SetID: set.ID}
 	}
 	has := func(offset uint32, name string, addresses []netip.Addr) []expr.Any {

@@ -13,13 +13,11 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
-	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -143,16 +141,8 @@ func routeLoopback(tunnel netip.Addr) error {
 // privateProtocol marks the local routes of the private addresses.
 const privateProtocol = 144
 
-// largeTransactions returns a connection for rules with the addresses of a whole cluster.
-func largeTransactions() (*nftables.Conn, error) {
-	return nftables.New(nftables.WithSockOptions(func(c *mdnetlink.Conn) error { // for each request
-		const wholeTransaction = 256 << 20 // the kernel allocates only what it uses
-		return errors.Join(c.SetDeadline(time.Now().Add(30*time.Second)), c.SetReadBuffer(wholeTransaction), c.SetWriteBuffer(wholeTransaction))
-	}))
-}
-
 func (p Private) writeRules(own []netip.Addr) error {
-	conn, err := largeTransactions()
+	conn, err := kernel.Nftables()
 	if err != nil {
 		return err
 	}
@@ -226,17 +216,14 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 	}
 
 	table := conn.AddTable(&nftables.Table{Name: privateTable, Family: ipv4.ID})
-	// Without an ID, package nftables counts one in a variable that has no lock.
-	set := &nftables.Set{Table: table, ID: 1, Name: "addresses", KeyType: nftables.TypeIPAddr}
+	set := &nftables.Set{Table: table, Name: "addresses", KeyType: nftables.TypeIPAddr}
 	err = conn.AddSet(set, nil)
 	conn.FlushSet(set)
-	for some := range slices.Chunk(guarded, 1000) { // the length of a netlink attribute has 16 bits
-		var elements []nftables.SetElement
-		for _, addr := range some {
-			elements = append(elements, nftables.SetElement{Key: addr.AsSlice()})
-		}
-		err = errors.Join(err, conn.SetAddElements(set, elements))
+	var elements []nftables.SetElement
+	for _, addr := range guarded {
+		elements = append(elements, nftables.SetElement{Key: addr.AsSlice()})
 	}
+	err = errors.Join(err, conn.SetAddElements(set, elements))
 	fill := func(c *nftables.Chain, rules ...*nftables.Rule) {
 		c.Table = table
 		conn.FlushChain(conn.AddChain(c))

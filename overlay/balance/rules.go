@@ -14,7 +14,6 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
-	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/kernel"
@@ -102,9 +101,6 @@ const (
 	// The next program reads these comments back. Keep their format.
 	portFormat     = "port %d"
 	handoverFormat = "%s from %s until %d"
-
-	// bufferSize must hold a whole transaction, and all its answers. The kernel allocates only what it uses.
-	bufferSize = 256 << 20
 )
 
 type chain struct {
@@ -149,7 +145,7 @@ func writeRules(table string, p plan) (wrote bool, err error) {
 		}
 	}
 	if err := conn.Flush(); err != nil {
-		return false, fmt.Errorf("write nftables table %s: %w", table, firstError(err))
+		return false, fmt.Errorf("write nftables table %s: %w", table, err)
 	}
 	return wrote, forwardErr
 }
@@ -205,10 +201,7 @@ func parseHandover(comment string) (_ netip.Addr, _ handover, ok bool) {
 
 // listChains returns a connection, and all chains of the families ip and ip6.
 func listChains() (*nftables.Conn, []*nftables.Chain, error) {
-	conn, err := nftables.New(nftables.WithSockOptions(func(c *netlink.Conn) error { // for each request
-		// In a user namespace the kernel grants less, which is enough for about a hundred rules.
-		return errors.Join(c.SetDeadline(time.Now().Add(kernel.Timeout)), c.SetReadBuffer(bufferSize), c.SetWriteBuffer(bufferSize))
-	}))
+	conn, err := kernel.Nftables()
 	var chains []*nftables.Chain
 	if err == nil {
 		chains, err = conn.ListChains()
@@ -217,14 +210,6 @@ func listChains() (*nftables.Conn, []*nftables.Chain, error) {
 		return nil, nil, fmt.Errorf("list nftables chains: %w", err)
 	}
 	return conn, slices.DeleteFunc(chains, func(c *nftables.Chain) bool { return c.Table.Family != ipv4.id && c.Table.Family != ipv6.id }), nil
-}
-
-// firstError shortens the error of a transaction, which has a line for each rule.
-func firstError(err error) error {
-	if first, ok := errors.AsType[*netlink.OpError](err); ok {
-		return first
-	}
-	return err
 }
 
 // targetsOf returns the targets that p has for the port of s.

@@ -14,11 +14,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -52,8 +50,7 @@ type Confinement struct {
 //
 // The zero value is ready. It is not safe for concurrent use.
 type Confiner struct {
-	owner   *nftables.Conn  // of ownedTable; nil while that table does not exist
-	socket  *mdnetlink.Conn // below owner
+	owner   *nftables.Conn  // of ownedTable; nil before the first Apply
 	watcher *kernel.Watcher // nil before the first Apply
 }
 
@@ -74,8 +71,7 @@ func (f *Confiner) Apply(c Confinement) error {
 	}
 	conn, err := kernel.Nftables()
 	if err == nil {
-		table := &nftables.Table{Name: lastingTable, Family: nftables.TableFamilyINet}
-		err = writeChains(conn, table, chains, func() { conn.AddTable(table) })
+		err = writeChains(conn, &nftables.Table{Name: lastingTable, Family: nftables.TableFamilyINet}, chains)
 	}
 	if err == nil {
 		err = f.writeOwned(chains)
@@ -94,7 +90,10 @@ func (f *Confiner) Close() {
 	if f.watcher != nil {
 		f.watcher.Close()
 	}
-	f.closeOwner()
+	if f.owner != nil {
+		_ = f.owner.CloseLasting() // the kernel deletes the table in any case
+		f.owner = nil
+	}
 }
 
 // RemoveConfinement deletes the rules of a closed Confiner.
@@ -116,58 +115,11 @@ func RemoveConfinement() error {
 
 func (f *Confiner) writeOwned(chains []chain) (err error) {
 	if f.owner == nil {
-		err = f.openOwner()
+		if f.owner, err = kernel.Nftables(nftables.AsLasting()); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = f.socket.SetDeadline(time.Now().Add(kernel.Timeout))
-	}
-	if err == nil {
-		err = writeChains(f.owner, &nftables.Table{Name: ownedTable, Family: nftables.TableFamilyINet}, chains, func() {})
-	}
-	if err != nil {
-		f.closeOwner() // the socket may have unread answers
-	}
-	return err
-}
-
-// openOwner creates ownedTable. The library cannot set the flags of a table.
-func (f *Confiner) openOwner() (err error) {
-	f.owner, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(func(c *mdnetlink.Conn) error {
-		f.socket = c
-		return c.SetDeadline(time.Now().Add(kernel.Timeout))
-	}))
-	if err != nil {
-		return err
-	}
-	const flagOwner = 2 // NFT_TABLE_F_OWNER
-	attributes, err := mdnetlink.MarshalAttributes([]mdnetlink.Attribute{
-		{Type: unix.NFTA_TABLE_NAME, Data: []byte(ownedTable + "\x00")},
-		{Type: unix.NFTA_TABLE_FLAGS, Data: binary.BigEndian.AppendUint32(nil, flagOwner)},
-	})
-	if err != nil {
-		return err
-	}
-	message := func(kind mdnetlink.HeaderType, flags mdnetlink.HeaderFlags, data []byte) mdnetlink.Message {
-		return mdnetlink.Message{Header: mdnetlink.Header{Type: kind, Flags: mdnetlink.Request | flags}, Data: data}
-	}
-	batch := []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, unix.NFNL_SUBSYS_NFTABLES} // struct nfgenmsg
-	table := append([]byte{unix.NFPROTO_INET, unix.NFNETLINK_V0, 0, 0}, attributes...)
-	_, err = f.socket.SendMessages([]mdnetlink.Message{
-		message(unix.NFNL_MSG_BATCH_BEGIN, 0, batch),
-		message(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWTABLE, mdnetlink.Create|mdnetlink.Acknowledge, table),
-		message(unix.NFNL_MSG_BATCH_END, 0, batch),
-	})
-	if err == nil {
-		_, err = f.socket.Receive()
-	}
-	return err
-}
-
-func (f *Confiner) closeOwner() {
-	if f.owner != nil {
-		_ = f.owner.CloseLasting() // the kernel deletes the table in any case
-		f.owner = nil
-	}
+	return writeChains(f.owner, &nftables.Table{Name: ownedTable, Family: nftables.TableFamilyINet, Flags: nftables.TableFlagOwner}, chains)
 }
 
 type chain struct {
@@ -176,8 +128,8 @@ type chain struct {
 	rules []*nftables.Rule
 }
 
-// writeChains replaces the rules of a table in one transaction, unless they match. That begins with addTable.
-func writeChains(conn *nftables.Conn, table *nftables.Table, chains []chain, addTable func()) error {
+// writeChains replaces the rules of a table in one transaction, unless they match.
+func writeChains(conn *nftables.Conn, table *nftables.Table, chains []chain) error {
 	differs := func(c chain) bool {
 		actual, err := conn.GetRules(table, &nftables.Chain{Name: c.name})
 		return err != nil || !kernel.SameRules(actual, c.rules)
@@ -185,7 +137,7 @@ func writeChains(conn *nftables.Conn, table *nftables.Table, chains []chain, add
 	if !slices.ContainsFunc(chains, differs) {
 		return nil
 	}
-	addTable()
+	conn.AddTable(table)
 	for _, c := range chains {
 		target := &nftables.Chain{Table: table, Name: c.name}
 		if c.hook != nil {

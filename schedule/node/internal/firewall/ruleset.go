@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
-	"math/bits"
 	"slices"
 	"strings"
 
@@ -77,7 +76,7 @@ func readRuleset() (*ruleset, error) {
 		return nil, fmt.Errorf("read nftables: %w", err)
 	}
 	for _, t := range tables {
-		isDormant := (t.Flags|bits.ReverseBytes32(t.Flags))&unix.NFT_TABLE_F_DORMANT != 0 // the library keeps the byte order
+		isDormant := t.Flags&nftables.TableFlagDormant != 0
 		seesIPv4 := t.Family == nftables.TableFamilyIPv4 || t.Family == nftables.TableFamilyINet
 		if isDormant || !seesIPv4 || t.Name == kernel.AdmissionTable {
 			r.chains = slices.DeleteFunc(r.chains, func(c *nftables.Chain) bool { return c.Table.Name == t.Name && c.Table.Family == t.Family })
