@@ -121,10 +121,11 @@ func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (
 	for {
 		obstacle, hasObstacle, err := siteObstacle(ctx, c, sites)
 		if err == nil {
-			isKnown, text = true, ""
 			if !hasObstacle {
 				return "", nil
 			}
+			isKnown = true
+			text = ""
 			if obstacle.Problem {
 				text = obstacle.Text
 			}
