@@ -73,7 +73,8 @@ $ `+metrics+`
 	onAll("rm /run/fault-all && " + openWay + " && ! journalctl -u ingress | grep client=")
 	transcript(t, m1, `
 $ eventually strake status
-$ for page in a b c broken broken; do curl -sk `+site+`/$page; done; `+metrics+`
+# A reading of the proxy counts as fresh for 200 ms.
+$ for page in a b c broken broken; do curl -sk `+site+`/$page; done; sleep 0.25; `+metrics+`
 ^strake_site_up\{site="`+site+`"\} 1$
 ^strake_site_requests_total\{site="`+site+`"\} 5$
 ^strake_site_errors_total\{site="`+site+`"\} 2$
