@@ -53,8 +53,9 @@ type Move struct {
 	Progress MoveProgress  `json:"progress,omitzero"`
 	// Group is set if the Volumes are in a pool.
 	Group GroupMove `json:"group,omitzero"`
-	// Skipped names the Volumes for which a restore reads no data. They stay as they are, or without a Group begin empty
-	// on another machine. The target adds those that are newer than the data. It is set from cluster level 7 on.
+	// Skipped names the Volumes for which a restore reads no data. A skipped volume keeps its files. Without a Group, it
+	// begins empty if To is another machine. The plan sets Skipped from cluster level 7 on. During the restore, the
+	// machine To adds each volume that the restored data lacks.
 	Skipped []string `json:"skipped,omitempty"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
