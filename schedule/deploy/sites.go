@@ -111,32 +111,30 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 
 // lastingProblem returns the text of a problem that keeps one of the sites from answering for siteReturnLimit, or "".
 // If the cluster gives no answer in that time, it returns an error.
-func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (text string, _ error) {
+func lastingProblem(ctx context.Context, c *api.Client, sites []unit.Frontend) (string, error) {
 	if len(sites) == 0 {
 		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, siteReturnLimit)
 	defer cancel()
-	isKnown := false
+	var last *record.Finding
 	for {
 		obstacle, hasObstacle, err := siteObstacle(ctx, c, sites)
-		if err == nil {
-			if !hasObstacle {
-				return "", nil
-			}
-			isKnown = true
-			text = ""
-			if obstacle.Problem {
-				text = obstacle.Text
-			}
+		if hasObstacle {
+			last = &obstacle
+		} else if err == nil {
+			return "", nil
 		}
 		if waiting.Sleep(ctx, 250*time.Millisecond) == nil {
 			continue
 		}
-		if !isKnown {
+		switch {
+		case last == nil:
 			return "", fmt.Errorf("the state of the sites is unknown: %w", err)
+		case last.Problem:
+			return last.Text, nil
 		}
-		return text, nil
+		return "", nil
 	}
 }
 

@@ -342,6 +342,38 @@ func TestAFailedReleaseTellsWhetherItsSiteIsStillDown(t *testing.T) {
 	}
 }
 
+// rareFindings fails each request but the third, so also the first and the last.
+type rareFindings struct {
+	record.Finding
+	requests atomic.Int32
+}
+
+func (f *rareFindings) Findings(context.Context) ([]record.Finding, error) {
+	switch {
+	case f.Code == "":
+		return nil, nil
+	case f.requests.Add(1) != 3:
+		return nil, errors.New("no findings")
+	}
+	return []record.Finding{f.Finding}, nil
+}
+
+func TestOneAnswerAmongFailuresTellsThatTheSiteIsStillDown(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		finding := &rareFindings{}
+		defer w.serveFindings(finding)()
+		w.folderName = "shop"
+		w.deploy(siteFiles("", ""))
+		finding.Finding = record.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true}
+		_, warnings, err := w.applySite(siteFiles("", "Fault=exit"))
+		if failure, ok := errors.AsType[*deploy.ReleaseError](err); !ok || failure.SiteProblem != finding.Text {
+			w.Errorf("got %#v, want a failed release with the problem %q", err, finding.Text)
+		}
+		w.want(warnings, `\[\]`)
+	})
+}
+
 func TestAFailedReleaseSaysThatItsSiteIsUnknown(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(w *world) {
