@@ -53,9 +53,9 @@ type Move struct {
 	Progress MoveProgress  `json:"progress,omitzero"`
 	// Group is set if the Volumes are in a pool.
 	Group GroupMove `json:"group,omitzero"`
-	// Skipped names the Volumes for which a restore reads no data. A skipped volume keeps its files. Without a Group, it
-	// begins empty if To is another machine. The plan sets Skipped from cluster level 7 on. During the restore, the
-	// machine To adds each volume that the restored data lacks.
+	// Skipped names the Volumes for which a restore reads no data. They keep their files, unless they are
+	// [Move.Emptied]. The plan sets Skipped from cluster level 7 on. During the restore, the machine To adds each
+	// volume that the restored data lacks.
 	Skipped []string `json:"skipped,omitempty"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
@@ -226,6 +226,14 @@ func (m Move) Carries(volume string) bool {
 // Takes reports whether the move gives a volume to its target: it copies the volume, or a folder that contains it.
 func (m Move) Takes(volume string) bool {
 	return slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return v.Overlaps(volume) && len(v.Name) <= len(volume) })
+}
+
+// Emptied returns the Skipped volumes if they begin empty: outside a pool, their files do not follow to another machine.
+func (m Move) Emptied() []string {
+	if m.Group.ID != "" || m.From == m.To {
+		return nil
+	}
+	return m.Skipped
 }
 
 // HasUnit reports whether a unit is one of Units.

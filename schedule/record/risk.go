@@ -61,8 +61,8 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		isSkipped := func(v unit.Volume) bool { return slices.Contains(m.Skipped, v.Name) }
 		g = VolumeGroup{Machine: m.From, Volumes: slices.DeleteFunc(slices.Clone(m.Volumes), isSkipped)}
 	}
-	if m.Skipped != nil && m.From != m.To {
-		risks = append(risks, Risk{Kind: RiskNoBackup, Volumes: m.Skipped})
+	if emptied := m.Emptied(); emptied != nil {
+		risks = append(risks, Risk{Kind: RiskNoBackup, Volumes: emptied})
 	}
 	if m.Cause == MoveFailover {
 		risk := Risk{Kind: RiskLostWrites}

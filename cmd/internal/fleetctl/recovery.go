@@ -189,7 +189,7 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 		return
 	}
 	a.say("Volume %s is on %s, with the data from %s", r.Volume.Name, to, origin)
-	if data.ID != "" || r.Move.From == r.Move.To {
+	if r.Move.Emptied() == nil {
 		for _, name := range r.Move.Skipped {
 			a.say("Volume %s keeps its present files, because that data lacks it", name)
 		}

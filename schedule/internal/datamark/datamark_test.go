@@ -69,6 +69,39 @@ func TestAJobRunsAgainOnlyForItsOwnData(t *testing.T) {
 	}
 }
 
+func TestAJobRunsAgainForASkippedVolumeOnlyIfThatIsAllItsDataAndBeginsEmpty(t *testing.T) {
+	const seed = "[Container]\nImage=seed\nVolume=cache:/cache\n[Service]\nType=oneshot\n[X-Fleet]\nOnce=yes\n"
+	for name, c := range map[string]struct {
+		links, group, to string
+		hasRun           bool // on the restored data
+		want             string
+	}{
+		"kept in the pool":          {group: "g", to: "m2", want: "success"},
+		"kept in place":             {to: "m1", want: "success"},
+		"empty":                     {to: "m2", hasRun: true, want: ""},
+		"kept, with older rows":     {links: "After=db.service", to: "m1", want: ""},
+		"empty, with the same rows": {links: "After=db.service", to: "m2", hasRun: true, want: "success"},
+	} {
+		job := unitOf(t, "seed.container", seed+"[Unit]\n"+c.links+"\n")
+		job.Runs = []record.JobRun{{Hash: job.Hash.String(), Result: record.JobSucceeded}}
+		var mark record.Mark
+		if c.hasRun {
+			mark.Runs = []record.MarkedRun{{Unit: job.Name, Hash: job.Hash.String(), Succeeded: true}}
+		}
+		m := restoreOf("rows", "db.container", &mark)
+		m.From = "m1"
+		m.To = c.to
+		m.Group.ID = c.group
+		m.Units = append(m.Units, job.Name)
+		m.Volumes = append(m.Volumes, unit.Volume{Name: "cache"})
+		m.Skipped = []string{"cache"}
+		all := datamark.NewUnits([]record.Unit{job, shop(t, "")[1]})
+		if got := resultsOf(all.Runs(job, m)); got != c.want {
+			t.Errorf("%s: got the runs %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestTheRunsFollowTheMarkWhateverTheirTimes(t *testing.T) {
 	for _, c := range []struct{ onData, inCluster, want string }{
 		{"", "success", ""},

@@ -13,6 +13,7 @@ import (
 //  2. A job without such a link may still reach a server by its name. Then the data of its neighbours counts, except
 //     that of the services that wait for the job. So the uploads of a web server never count for its migration.
 //     This is a guess, so it holds only if all that data is replaced together.
+//  3. A volume that a restore skips counts only for a job that writes it, and that has no other data by rule 1.
 
 // IsJob reports whether a success keeps a unit from running again.
 func IsJob(u record.Unit) bool {
@@ -113,6 +114,8 @@ func (us Units) replacedVolumes(job record.Unit, m record.Move) []string {
 		return replaced
 	case isUndone(job.Name, m):
 		return []string{m.Volumes[0].Name}
+	case written(job) != nil: // the restore skips all of them
+		return emptiedOf(job, m)
 	}
 	var servers []record.Unit
 	for _, u := range us.all {
@@ -151,6 +154,16 @@ func split(units []record.Unit, m record.Move) (replaced, others []string) {
 		}
 	}
 	return replaced, others
+}
+
+// emptiedOf returns the volumes of a job that begin empty after a restore.
+func emptiedOf(job record.Unit, m record.Move) (names []string) {
+	for _, name := range written(job) {
+		if m.HasUnit(job.Name) && slices.Contains(m.Emptied(), name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 func isUndone(name string, m record.Move) bool {

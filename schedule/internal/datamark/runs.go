@@ -84,6 +84,9 @@ func has(m record.Move, volume string, job record.Unit, run record.JobRun) bool 
 }
 
 func markOf(m record.Move, volume string) (record.Mark, bool) {
+	if slices.Contains(m.Emptied(), volume) {
+		return record.Mark{}, true
+	}
 	for name, mark := range m.Group.Marks {
 		if (unit.Volume{Name: name}).Overlaps(volume) {
 			return mark, true
