@@ -158,6 +158,9 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.database(nil)
 			e.run("shop", "web.container", "[Unit]\nRequires=db.service", "m1", "m2")
 		}, "yes, loses last writes", lastWrites},
+		{"a pool without a copy", 3, func(e *estate) {
+			e.database(func(g *record.VolumeGroup) { g.Holders = nil })
+		}, "no", "could not leave m1: no other machine has a copy"},
 		{"no Failover=", 3, func(e *estate) {
 			e.database(func(g *record.VolumeGroup) { g.Failover = 0 })
 		}, "by command, loses last writes", `needs "fleetctl volume failover rows m2"`},

@@ -152,7 +152,7 @@ func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to 
 		}
 		obstacle := cmp.Or(l.CheckVolumeMove(m), l.checkOwnerIDs(m))
 		if h := g.Holder(m.To); cause == record.MoveFailover && (h == nil || h.Snapshot == "") {
-			obstacle = invalid.Errorf("%s has no copy of %s", l.MachineName(m.To), g.Subject())
+			obstacle = l.errNoCopy(g, m.To)
 		} else if obstacle == nil && to == "" {
 			obstacle = l.checkRoom(m)
 		}
@@ -163,6 +163,13 @@ func (l *Layout) PlanGroupMove(g record.VolumeGroup, cause record.MoveCause, to 
 		err = cmp.Or(err, obstacle)
 	}
 	return m, cmp.Or(err, invalid.Errorf("no other machine is up"))
+}
+
+func (l *Layout) errNoCopy(g record.VolumeGroup, machine string) error {
+	if len(g.Holders) == 0 {
+		return invalid.Errorf("no other machine has a copy of %s", g.Subject())
+	}
+	return invalid.Errorf("%s has no copy of %s", l.MachineName(machine), g.Subject())
 }
 
 // reluctance is 0 for a machine that takes units. A cordon counts less than a fault that would break them.
