@@ -63,6 +63,9 @@ type guest struct {
 	acknowledged map[string]string
 }
 
+// silenceLimit ends a guest that hangs. It covers the slowest test under emulation.
+const silenceLimit = 15 * time.Minute
+
 // boot runs the guest until it reboots or asks for a power cut. It fails unless the console has the wanted texts.
 // A cut loses the memory of the guest, but no write that its disk has taken.
 func (g guest) boot(t *testing.T, args string, want ...string) {
@@ -70,8 +73,10 @@ func (g guest) boot(t *testing.T, args string, want ...string) {
 	for name, value := range g.acknowledged {
 		args += " " + name + "=" + value
 	}
-	ctx, cut := context.WithTimeout(t.Context(), 15*time.Minute)
+	ctx, cut := context.WithCancel(t.Context())
 	defer cut()
+	hang := time.AfterFunc(silenceLimit, cut)
+	defer hang.Stop()
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot",
 		"-serial", "stdio", "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=1", "-kernel", "kernel",
 		"-append", "root=/dev/nvme0n1 rootwait rw rootflags=noinit_itable console=ttyS0 loglevel=5 panic=-1 mitigations=off no_timer_check cryptomgr.notests "+mounttest.Variable+"=1 "+args)
@@ -81,6 +86,7 @@ func (g guest) boot(t *testing.T, args string, want ...string) {
 	t.Log("boot with", args)
 	console := ""
 	for lines := bufio.NewScanner(out); lines.Scan(); {
+		hang.Reset(silenceLimit)
 		line := strings.TrimSpace(lines.Text())
 		if f := strings.Fields(line); len(f) == 3 && f[2] == "acknowledged" {
 			g.acknowledged[f[0]] = f[1]
