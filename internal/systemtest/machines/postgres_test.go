@@ -187,10 +187,12 @@ func (p *postgres) missing(machine, port int, commits []commit) []commit {
 // onlyGroup returns the record of the volumes with Copies=, or the zero value if the machine does not answer.
 func (s *site) onlyGroup(m *machinelab.Machine) record.VolumeGroup {
 	var list struct{ Groups record.VolumeGroups }
-	if s.askFleet(m, "volumes", &list) != nil || len(list.Groups) == 0 {
+	err := s.askFleet(m, "volumes", &list)
+	i := slices.IndexFunc(list.Groups, func(g record.VolumeGroup) bool { return !g.Auto })
+	if err != nil || i < 0 {
 		return record.VolumeGroup{}
 	}
-	return list.Groups[0]
+	return list.Groups[i]
 }
 
 // askFleet reads the API from the host, which is cheaper than a program in the machine.

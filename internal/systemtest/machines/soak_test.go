@@ -192,7 +192,7 @@ func (s *soak) watch(m *machinelab.Machine, command string) {
 func (s *soak) settle(isCrash bool) {
 	var kept []string
 	s.lookUntil("a healthy cluster", func(status string, allAnswer bool) bool {
-		g := s.ledgerGroup()
+		g := s.onlyGroup(s.client)
 		if len(g.Kept) > 0 && s.movePhase(slices.Index(s.machines, s.client)) != "" {
 			return false // the ledger answers before its fail-over ends, and a restore is refused until then
 		}
@@ -223,17 +223,6 @@ func (s *soak) settle(isCrash bool) {
 			}
 		}
 	}
-}
-
-// ledgerGroup returns the zero value if the client does not answer.
-func (s *soak) ledgerGroup() record.VolumeGroup {
-	var list struct{ Groups record.VolumeGroups }
-	err := s.askFleet(s.client, "volumes", &list)
-	i := slices.IndexFunc(list.Groups, func(g record.VolumeGroup) bool { return g.Has("ledger") })
-	if err != nil || i < 0 {
-		return record.VolumeGroup{}
-	}
-	return list.Groups[i]
 }
 
 // takeKept returns the rows in kept data of the ledger, and forgets that data.
