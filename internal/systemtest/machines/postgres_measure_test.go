@@ -23,6 +23,7 @@ var (
 
 const (
 	withFailover = "Copies=2\nFailover=20s"
+	outsidePool  = "Pool=no"
 	scale500MB   = 33
 	measuredRate = 100 // transactions of pgbench a second
 )
@@ -49,7 +50,7 @@ func TestMeasurePostgreSQL(t *testing.T) {
 		})
 		t.Run("move-"+size, func(t *testing.T) {
 			p := bootPostgres(t, "")
-			p.deploy(scale, "")
+			p.deploy(scale, outsidePool)
 			p.measureMoves(func(from int) {
 				time.Sleep(15 * time.Second)
 				run(t, p.machines[from], fmt.Sprintf("fleetctl volume move rows m%d && podman volume rm rows wal", (from+1)%3+1))
@@ -134,7 +135,7 @@ func measureDeath(t *testing.T) {
 // measureCommits lets two clusters take turns. The pool has no holder, whose work would slow down both.
 func measureCommits(t *testing.T) {
 	plain, pooled := bootPostgres(t, ""), bootPostgres(t, "")
-	plain.deploy(scale500MB, "")
+	plain.deploy(scale500MB, outsidePool)
 	pooled.deploy(scale500MB, "Copies=1")
 	for _, clients := range []int{1, 8} {
 		rates := map[*postgres][]float64{}
