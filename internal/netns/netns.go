@@ -1,8 +1,7 @@
-// Package netns looks into the network namespace of a container. It reads /proc, because Podman can hang.
+// Package netns looks into the network namespace of a container. It asks the kernel, because Podman can hang.
 package netns
 
 import (
-	"bufio"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -16,7 +15,7 @@ import (
 	"strings"
 )
 
-// Namespace is the folder of a process, such as /proc/self. A method finds nothing after the process has ended.
+// Namespace is the folder of a process, such as /proc/self. A method finds nothing, or fails, after the process has ended.
 type Namespace string
 
 // Host is the namespace of the machine.
@@ -31,17 +30,20 @@ func Below(conmon int) (Namespace, error) {
 	if err != nil {
 		return "", err
 	}
-	host, err := os.Readlink(Host.file("ns/net"))
-	if err != nil {
-		return "", err
-	}
 	for _, pid := range strings.Fields(string(children)) {
 		child := Namespace("/proc/" + pid)
-		if name, err := os.Readlink(child.file("ns/net")); err == nil && name != host {
+		if isHost, err := child.IsHost(); err == nil && !isHost {
 			return child, nil
 		}
 	}
 	return "", ErrNone
+}
+
+// IsHost reports whether the process uses the network of the machine.
+func (n Namespace) IsHost() (bool, error) {
+	theirs, errTheirs := os.Readlink(n.file("ns/net"))
+	ours, errOurs := os.Readlink(Host.file("ns/net"))
+	return theirs == ours, errors.Join(errTheirs, errOurs)
 }
 
 func (n Namespace) file(name string) string { return filepath.Join(string(n), name) }
@@ -98,50 +100,6 @@ func (n Namespace) routes() (gateways []netip.Addr, subnets []netip.Prefix) {
 		}
 	}
 	return gateways, subnets
-}
-
-// Listeners returns the addresses at which the namespace accepts TCP connections.
-func (n Namespace) Listeners() (all []netip.AddrPort) {
-	for _, s := range n.Sockets() {
-		all = append(all, s.Addr)
-	}
-	return all
-}
-
-// Socket is a TCP socket that listens.
-type Socket struct {
-	Addr  netip.AddrPort
-	Inode uint32
-}
-
-// Sockets is like Listeners, with the inodes.
-func (n Namespace) Sockets() []Socket {
-	return append(n.listeners("net/tcp"), n.listeners("net/tcp6")...)
-}
-
-// listeners stops at the first connection: the kernel lists them last, and a server can have very many.
-func (n Namespace) listeners(name string) (all []Socket) {
-	const local, state, inode, listening = 1, 3, 9, "0A"
-	file, err := os.Open(n.file(name))
-	if err != nil {
-		return nil
-	}
-	defer file.Close()
-	lines := bufio.NewScanner(file)
-	lines.Scan() // the heading
-	for lines.Scan() {
-		fields := strings.Fields(lines.Text())
-		if len(fields) <= inode || fields[state] != listening {
-			break
-		}
-		addr, port, _ := strings.Cut(fields[local], ":")
-		number, err := strconv.ParseUint(port, 16, 16)
-		id, _ := strconv.ParseUint(fields[inode], 10, 32) // no socket has the inode 0
-		if at := netip.AddrPortFrom(parseAddr(addr), uint16(number)); err == nil && at.IsValid() {
-			all = append(all, Socket{at, uint32(id)})
-		}
-	}
-	return all
 }
 
 // parseAddr reads hexadecimal words of 32 bits, each in the byte order of the machine.

@@ -7,8 +7,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
-	"slices"
 	"testing"
 
 	"github.com/strakeproject/strake/internal/netns"
@@ -24,7 +22,7 @@ func namespace(t *testing.T, routes string, addresses ...string) netns.Namespace
 	if err := os.Mkdir(filepath.Join(dir, "net"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for name, text := range map[string]string{"fib_trie": trie, "route": routes, "tcp": routes} {
+	for name, text := range map[string]string{"fib_trie": trie, "route": routes} {
 		if err := os.WriteFile(filepath.Join(dir, "net", name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -56,29 +54,12 @@ func TestAContainerIsBehindTheHostOnlyOnABridgeWithADefaultRoute(t *testing.T) {
 	}
 }
 
-func TestListenersHaveThePortOfThisProcess(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("needs /proc")
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	if got, want := netns.Host.Listeners(), netip.MustParseAddrPort(l.Addr().String()); !slices.Contains(got, want) {
-		t.Errorf("got %v, want %s among them", got, want)
-	}
-}
-
 func FuzzFiles(f *testing.F) {
-	f.Add("sl local remote st\n0: 0100007F:0050 00000000:0000 0A\n" + route("0.0.0.0/0", "10.89.0.1"))
+	f.Add(route("0.0.0.0/0", "10.89.0.1"))
 	f.Fuzz(func(t *testing.T, text string) {
 		n := namespace(t, text, "10.89.0.7")
 		if got := n.Behind(n); got.IsValid() && got.String() != "10.89.0.7" {
 			t.Errorf("%q: got the foreign address %s", text, got)
-		}
-		if slices.ContainsFunc(n.Listeners(), func(l netip.AddrPort) bool { return !l.IsValid() }) {
-			t.Errorf("%q: got an invalid listener", text)
 		}
 	})
 }

@@ -5,7 +5,6 @@ package balance
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,11 +16,11 @@ import (
 	"slices"
 	"strconv"
 
-	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/netns"
 )
 
 // host describes this machine, as of the last inspection that has succeeded.
@@ -59,20 +58,9 @@ func (h *host) inspect(ctx context.Context) error {
 			h.addrs = append(h.addrs, p)
 		}
 	}
-	var listeners []netip.AddrPort
-	for _, f := range families {
-		// The request is an inet_diag_req_v2, and each answer is an inet_diag_msg. See sock_diag(7).
-		request := slices.Concat([]byte{byte(f.id), unix.IPPROTO_TCP, 0, 0}, native(1<<netlink.TCP_LISTEN), make([]byte, 48))
-		answers, err := kernel.Execute(ctx, unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, mdnetlink.Dump, request)
-		if err != nil && !errors.Is(err, unix.ENOENT) { // a kernel without tcp_diag can still balance
-			return fmt.Errorf("list listening sockets: %w", err)
-		}
-		for _, m := range answers {
-			if end := 8 + f.loopback.Addr().BitLen()/8; len(m.Data) >= end {
-				addr, _ := netip.AddrFromSlice(m.Data[8:end])
-				listeners = append(listeners, netip.AddrPortFrom(addr.Unmap(), binary.BigEndian.Uint16(m.Data[4:])))
-			}
-		}
+	listeners, err := netns.Host.Listeners(ctx)
+	if err != nil && !errors.Is(err, unix.ENOENT) { // a kernel without tcp_diag can still balance
+		return err
 	}
 	h.listeners = listeners
 	return nil

@@ -75,7 +75,7 @@ func (n *Node) forwardPrivatePorts(ctx context.Context) error {
 			continue // the part "unit states" reports it
 		}
 		subnet, _ := overlaySubnet() // the overlay reports it
-		if err := n.router.Forward(own, active, subnet.Addr()); err != nil {
+		if err := n.router.Forward(ctx, own, active, subnet.Addr()); err != nil {
 			return err
 		}
 		n.setFailure(partPrivatePorts, "")

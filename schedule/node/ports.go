@@ -54,7 +54,11 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 	n.addPortFacts(machine.Facts)
 	var addresses []netip.AddrPort
 	inodes := map[netip.AddrPort]uint32{}
-	for _, s := range netns.Host.Sockets() {
+	listening, err := netns.Host.Sockets(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range listening {
 		if !slices.Contains(n.cfg.Ports.all(), s.Addr.Port()) {
 			addresses = append(addresses, s.Addr)
 			inodes[s.Addr] = s.Inode

@@ -3,6 +3,7 @@ package quadlet
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"iter"
 	"maps"
 	"net/netip"
@@ -80,6 +81,7 @@ type privateRun struct {
 	// listens again, the machine would get its clients.
 	listeners []uint16
 	looked    time.Time
+	lookErr   error
 }
 
 const (
@@ -100,7 +102,7 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward]
 		for ctx.Err() == nil {
 			delay := wait.UntilBeat(forwardInterval)
 			states, err := r.States(ctx)
-			all, hasYoung := r.forwards(states)
+			all, hasYoung := r.forwards(ctx, states)
 			isNews := !time.Now().Before(due) || !reflect.DeepEqual(all, last)
 			if err == nil && isNews {
 				last = all
@@ -121,7 +123,7 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward]
 	}
 }
 
-func (r *Runner) forwards(states []unit.State) (all []containernet.Forward, hasYoung bool) {
+func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []containernet.Forward, hasYoung bool) {
 	for _, s := range states {
 		q := r.quadlet(s.Name)
 		if q == nil || !s.Private.IsValid() {
@@ -134,7 +136,7 @@ func (r *Runner) forwards(states []unit.State) (all []containernet.Forward, hasY
 		f := containernet.Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
 		if !ports.IsClosed {
 			hasYoung = hasYoung || time.Since(run.began) < youth
-			for _, port := range r.listenersOf(q, run) {
+			for _, port := range r.listenersOf(ctx, q, run) {
 				f.TCP[port] = port
 			}
 		}
@@ -151,15 +153,19 @@ func (r *Runner) privateOf(q *quadlet) (*privatePorts, privateRun) {
 }
 
 // listenersOf returns the ports on which a container accepts connections from outside, or has done so.
-func (r *Runner) listenersOf(q *quadlet, run privateRun) []uint16 {
+func (r *Runner) listenersOf(ctx context.Context, q *quadlet, run privateRun) []uint16 {
 	if time.Since(run.began) > youth && time.Since(run.looked) < oldInterval {
+		return run.listeners
+	}
+	listeners, err := run.namespace.Listeners(ctx)
+	if errors.Is(err, fs.ErrNotExist) || ctx.Err() != nil { // the container has just ended, or the Runner does
 		return run.listeners
 	}
 	ports := slices.Clone(run.listeners)
 	if len(ports) > maxListeners {
 		ports = nil
 	}
-	for _, l := range run.namespace.Listeners() {
+	for _, l := range listeners {
 		if !l.Addr().IsLoopback() && !slices.Contains(ports, l.Port()) {
 			ports = append(ports, l.Port())
 		}
@@ -168,6 +174,7 @@ func (r *Runner) listenersOf(q *quadlet, run privateRun) []uint16 {
 	defer r.mu.Unlock()
 	q.private.listeners = ports
 	q.private.looked = time.Now()
+	q.private.lookErr = err
 	return ports
 }
 
@@ -231,6 +238,10 @@ func (q *quadlet) addPrivate(s *unit.State, main unit.State) {
 	case main.MainPID == 0 || main.IsDown():
 	case q.private.conmon == main.MainPID:
 		s.Private = q.private.addr
+		if q.private.lookErr != nil && s.Warning == "" {
+			s.WarningCode = code.UnitNoNames
+			s.Warning = "only the ports that its files name can be reached: " + q.private.lookErr.Error()
+		}
 	case q.privateErr != nil && s.Warning == "":
 		s.WarningCode = code.UnitNoNames
 		s.Warning = "only its published ports can be reached, because it has no private address: " + q.privateErr.Error()

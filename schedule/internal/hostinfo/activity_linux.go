@@ -10,9 +10,9 @@ import (
 
 	"github.com/prometheus/procfs"
 	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/schedule/internal/activity"
 )
 
@@ -73,21 +73,16 @@ func ofTree(root procfs.Proc, all procfs.Procs) (s activity.Sample, _ error) {
 
 // addSockets reads the network namespace of a process.
 func addSockets(s *activity.Sample, pid int, isOwn func(inode uint64) bool) error {
-	theirs, err := netns.GetFromPid(pid)
-	if err != nil {
+	namespace := netns.Namespace(fmt.Sprint("/proc/", pid))
+	var err error
+	if s.IsOnHost, err = namespace.IsHost(); err != nil {
 		return err
 	}
-	defer theirs.Close()
-	ours, err := netns.Get()
-	if err != nil {
+	var diag *netlink.Handle
+	err = namespace.Do(func() (err error) {
+		diag, err = netlink.NewHandle(unix.NETLINK_SOCK_DIAG)
 		return err
-	}
-	defer ours.Close()
-	target := theirs
-	if s.IsOnHost = theirs.Equal(ours); s.IsOnHost {
-		target = netns.None()
-	}
-	diag, err := netlink.NewHandleAt(target, unix.NETLINK_SOCK_DIAG)
+	})
 	if err != nil {
 		return err
 	}
@@ -103,7 +98,7 @@ func addSockets(s *activity.Sample, pid int, isOwn func(inode uint64) bool) erro
 		return nil
 	}
 	// The server's end of a connection has its path, and lies in the namespace of the client.
-	local, err := procfs.NewFS(fmt.Sprint("/proc/", pid))
+	local, err := procfs.NewFS(string(namespace))
 	if err != nil {
 		return err
 	}

@@ -73,15 +73,19 @@ func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, erro
 
 // Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
 // and the address of its tunnel. Only one goroutine may call it.
-func (r *Router) Forward(own []containernet.Forward, active []record.Unit, tunnel netip.Addr) error {
+func (r *Router) Forward(ctx context.Context, own []containernet.Forward, active []record.Unit, tunnel netip.Addr) error {
 	p := privatenet.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
 		p.Forwards = append(p.Forwards, privatenet.Forward(f))
 	}
 	if tunnel.IsValid() {
 		// A unit that is about to stop is no longer active, but still gets requests.
-		r.private.loopback = onlyOnLoopback(append(webPorts(active), r.private.loopback...))
-		p.Loopback = r.private.loopback
+		loopback, err := onlyOnLoopback(ctx, append(webPorts(active), r.private.loopback...))
+		if err != nil {
+			return err
+		}
+		r.private.loopback = loopback
+		p.Loopback = loopback
 	}
 	return privatenet.ApplyPrivate(p)
 }
@@ -99,15 +103,18 @@ func webPorts(units []record.Unit) (ports []uint16) {
 }
 
 // onlyOnLoopback returns the ports on which this machine listens at 127.0.0.1, and at no address of an interface.
-func onlyOnLoopback(ports []uint16) []uint16 {
+func onlyOnLoopback(ctx context.Context, ports []uint16) ([]uint16, error) {
 	if len(ports) == 0 {
-		return nil
+		return nil, nil
 	}
-	listeners := netns.Host.Listeners()
+	listeners, err := netns.Host.Listeners(ctx)
+	if err != nil {
+		return nil, err
+	}
 	slices.Sort(ports)
 	return slices.DeleteFunc(slices.Compact(ports), func(port uint16) bool {
 		isOnLoopback := slices.Contains(listeners, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port))
 		isElsewhere := slices.ContainsFunc(listeners, func(l netip.AddrPort) bool { return l.Port() == port && !l.Addr().IsLoopback() })
 		return !isOnLoopback || isElsewhere
-	})
+	}), nil
 }
