@@ -65,13 +65,14 @@ func Run(ctx context.Context, cfg Config) error {
 	saved := p
 	following.Go(func() { follow(ctx, cfg, saved, updates) })
 
+	var census netns.Census
 	clients := clientAddresses{}
 	youngUntil := time.Now().Add(youth)
 	var applied privatenet.Admission
 	var repairAt time.Time
 	for {
 		if len(p.Servers) > 0 {
-			clients.update(netns.Containers(), p)
+			clients.update(census.Containers(time.Now()), p)
 		}
 		next := p.admission(clients)
 		isDue := !time.Now().Before(repairAt) || !reflect.DeepEqual(next, applied)
