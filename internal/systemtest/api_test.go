@@ -36,53 +36,9 @@ type promise struct {
 	dropped []string
 }
 
-// lastRelease is the promise of 0.4.0.
+// lastRelease is the promise of 0.5.0.
 var lastRelease = promise{
-	checksum: "9667808fe3b765569e426be4eb2f9b5deff71846c7e929a5074b910cd7f1c66c",
-	moved: map[string]string{
-		"schedule/api.Application":        "schedule/record.Application",
-		"schedule/api.Finding":            "schedule/record.Finding",
-		"schedule/registry.Event":         "schedule/record.Event",
-		"schedule/registry.Kind":          "schedule/record.Kind",
-		"schedule/registry.Move":          "schedule/record.Move",
-		"schedule/registry.MoveProgress":  "schedule/record.MoveProgress",
-		"schedule/registry.Recovery":      "schedule/record.Recovery",
-		"schedule/registry.RecoveryPoint": "schedule/record.RecoveryPoint",
-		"schedule/registry.Risk":          "schedule/record.Risk",
-		"schedule/registry.Service":       "schedule/record.Service",
-		"schedule/registry.Verdict":       "schedule/record.Verdict",
-		"schedule/registry.Volume":        "schedule/record.Volume",
-		"schedule/registry.VolumeGroup":   "schedule/record.VolumeGroup",
-		"unit/quadlet.Entry":              "unit/bundle.Entry",
-		"unit/quadlet.Skipped":            "unit/bundle.Skipped",
-	},
-	dropped: []string{
-		// The command is hidden, and only versions before 0.4.0 gave it arguments.
-		"command strake await-ready <1>",
-		"command strake await-ready: runs with 1 arguments",
-		// No program compares these.
-		"go kv/cluster.Config: comparable",
-		"go schedule/api.ServerConfig: comparable",
-		"go schedule/engine.Config: comparable",
-		// The Examples call these methods on a tree.Local, which keeps them.
-		"go kv/tree.Writer.CompareAndSwap",
-		"go kv/tree.Writer.Set",
-		// The functions New take the node and the engine that the programs pass.
-		"go raftstore/raftmetrics.New",
-		"go raftstore/raftmetrics.Source",
-		"go raftstore/raftmetrics.Source.Stats",
-		"go raftstore/raftmetrics.Source.Status",
-		"go schedule/engine/enginemetrics.New",
-		"go schedule/engine/enginemetrics.Source",
-		"go schedule/engine/enginemetrics.Source.Stats",
-		// The page on the architecture names it, and shows no use.
-		"go schedule/registry.Layout",
-		// The pages mean other things with these words.
-		"go overlay/wireguard",
-		"go overlay/wireguard.Backend",
-		"go schedule/registry.Run.Done",
-		"go schedule/registry.Run.Hold",
-	},
+	checksum: "e78ed68792502ff32b099c7bb7c56713e3c173d70e89f53935990044abb90ccb",
 }
 
 var (
