@@ -83,6 +83,8 @@ type PlanOptions struct {
 	Pull bool
 	// StartEmpty lets a unit start on an empty volume where the plan would fail with [ErrEmptyStart].
 	StartEmpty bool
+	// Overwrite lets the files of the folder replace those that a container has made or changed.
+	Overwrite bool
 }
 
 // cluster is what a plan knows about the cluster.
@@ -277,6 +279,9 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	p.before = c
 	errRenames := errors.Join(p.checkRenames(changed, left, setPrune+" to destroy"), p.checkRenames(changed, doubtful, "destroy"))
 	if err := errors.Join(errRenames, p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
+		return nil, err
+	}
+	if err := p.checkShippedFiles(ctx, client, changed, o); err != nil {
 		return nil, err
 	}
 	search := &dataSearch{client: client, cluster: c, id: id, guardsData: status.GuardsData, startEmpty: o.StartEmpty, survey: p.completer.survey}

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
@@ -17,7 +15,6 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // This file finds what would work on one host, but may not work in this cluster.
@@ -25,7 +22,6 @@ import (
 func (c cluster) warnAboutChange(u Unit, next record.Unit) (warnings []Warning) {
 	old := c.units[u.Name]
 	_, before := old.File.SplitFiles()
-	_, after := next.File.SplitFiles()
 	for _, s := range u.Sources {
 		owner, _, _ := strings.Cut(s.Name, ".d/")
 		if _, existed := before[owner]; !existed || s.Type() != ".network" && s.Type() != ".volume" || slices.ContainsFunc(s.File.Options(), isOverlayDriver) {
@@ -47,20 +43,6 @@ func (c cluster) warnAboutChange(u Unit, next record.Unit) (warnings []Warning) 
 	}
 	if old.Profile.Scheduled && !next.Profile.Scheduled && next.DesiredState == record.Launched {
 		warnings = append(warnings, u.warn("", "", "the unit loses Schedule=, so it starts now"))
-	}
-	for _, v := range next.Profile.Volumes {
-		isInside := func(name string) bool { return v.IsFolder() && !v.ReadOnly && within(name, path.Clean(v.Source)) }
-		keepsFiles := sync.OnceValue(func() bool { return quadlet.KeepsFiles(unit.Unit{Name: u.Name, File: next.File}, v.Source) })
-		for _, name := range slices.Sorted(maps.Keys(before)) {
-			file := path.Join(u.Paths[v.Source], strings.TrimPrefix("./"+name, v.Source))
-			switch text, stays := after[name]; {
-			case !isInside(name) || stays && text == before[name]:
-			case stays:
-				warnings = append(warnings, Warning{File: file, Text: "the file is replaced; if a container has changed it, that version moves to " + quadlet.DefaultDataDir + "/.kept"})
-			case !keepsFiles():
-				warnings = append(warnings, Warning{File: file, Text: "the file is deleted from the volume, too, unless a container has changed it; a rollback brings it back"})
-			}
-		}
 	}
 	for _, file := range next.Profile.Paths {
 		if w := u.warn("EnvironmentFile", path.Base(file), ""); w.Line > 0 && !slices.Contains(old.Profile.Paths, file) {

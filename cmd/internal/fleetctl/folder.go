@@ -16,16 +16,17 @@ import (
 // folderFlags say how a directory becomes a plan.
 type folderFlags struct {
 	emptyFlag
-	Prune    bool     `help:"Destroy the units of this application that the directory lacks."`
-	Pull     bool     `help:"Roll out the latest images, and build with the latest bases."`
-	Name     string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
-	TakeOver bool     `help:"Replace units of other applications, and use their data and secrets."`
-	Owner    string   `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
-	Compose  *bool    `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
-	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
-	Env      []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
-	EnvFile  string   `placeholder:"FILE" help:"File in place of .env. It may lie outside the directory."`
-	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default: the directory of the first -f, or else the current one if it has a Compose file."`
+	Prune     bool     `help:"Destroy the units of this application that the directory lacks."`
+	Pull      bool     `help:"Roll out the latest images, and build with the latest bases."`
+	Name      string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
+	TakeOver  bool     `help:"Replace units of other applications, and use their data and secrets."`
+	Overwrite bool     `help:"Replace files that a container has made or changed."`
+	Owner     string   `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
+	Compose   *bool    `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
+	File      []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
+	Env       []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
+	EnvFile   string   `placeholder:"FILE" help:"File in place of .env. It may lie outside the directory."`
+	Dir       string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default: the directory of the first -f, or else the current one if it has a Compose file."`
 
 	services []string // count whatever their profile
 }
@@ -88,6 +89,7 @@ func (c *folderFlags) plan(ctx context.Context, a *app, failure string) (*deploy
 	}
 	plan, err := deploy.NewPlan(ctx, a.api, folder, deploy.PlanOptions{
 		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner, StartEmpty: c.StartEmpty,
+		Overwrite: c.Overwrite,
 	})
 	return plan, a.failEach(ctx, failure, err)
 }
