@@ -60,6 +60,17 @@ func (r *optionReader) hosts(o *Options) {
 	}
 }
 
+// lostHosts reads LostHost=, which the cluster writes when another application takes over a site. Its values are the
+// Host and the Path of a Frontend.
+func (r *optionReader) lostHosts(o *Options) {
+	for _, v := range r.newFields("LostHost") {
+		o.Routes = slices.DeleteFunc(o.Routes, func(route Route) bool { return route.Host+route.Path == v.text })
+	}
+	if len(o.Routes) == 0 {
+		o.Routes = nil
+	}
+}
+
 var errNoDestination = errors.New("must redirect to a name that this unit serves, as in Host=example.com www.example.com->example.com")
 
 // parseRedirect parses "NAME->NAME", which must end at one of the sites. The route gets the target of that site,

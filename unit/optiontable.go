@@ -7,7 +7,7 @@ import "github.com/strakeproject/strake/internal/level"
 var newOptions = []struct {
 	key   string
 	level int                           // the cluster level that the option needs
-	read  func(*optionReader, *Options) // nil if only ProfileOf reads the option
+	read  func(*optionReader, *Options) // nil if the option has no field in Options
 }{
 	{"Memory", 0, func(r *optionReader, o *Options) { o.Request.Memory = r.amount("Memory", ParseSize) }},
 	{"CPU", 0, func(r *optionReader, o *Options) { o.Request.CPU = r.amount("CPU", ParseCPU) }},
@@ -50,6 +50,8 @@ var newOptions = []struct {
 	{"NoBackup", level.SafeDefaults, (*optionReader).noBackup},
 	{"Store", level.SafeDefaults, func(r *optionReader, o *Options) { o.Store = r.store(*o) }},
 	{"ImageCheck", level.SafeDefaults, func(r *optionReader, o *Options) { o.ImageCheck = r.enabled("ImageCheck") }},
+	{"External", 0, nil},
+	{"LostHost", 0, (*optionReader).lostHosts}, // last, so that the ports of a lost site stay private
 }
 
 func newKeys() (keys []string) {

@@ -40,6 +40,9 @@ type Profile struct {
 	StateDirectories []string
 	// NetworkVolumes are the names of the volumes on NFS and the like that the unit writes. They bind no unit.
 	NetworkVolumes []string
+	// OnlyRead are the names in Volumes that each container of the unit mounts read-only. For a volume of Podman, that
+	// does not set Volume.ReadOnly.
+	OnlyRead []string
 	// Installed is true if [Install] makes another unit start this one.
 	Installed bool
 	// RestartDelay and StartTimeout are RestartSec= and TimeoutStartSec=; 0 if unset or infinite.
@@ -137,6 +140,7 @@ func ProfileOf(name string, f *File) Profile {
 	p.MadeNetworks = b.MadeNetworks()
 	p.Untie = texts(r.newFields("Untie"))
 	p.Volumes, p.Shares = r.volumes(b, main.IsPinned())
+	p.OnlyRead = onlyRead(b)
 	if main.Value(fleetSection, "Pin") == "" && !r.boolean(globalKeys) {
 		all, _ := r.volumes(b, true)
 		for _, v := range all {
@@ -305,6 +309,21 @@ func stateDirectories(main podman.Part) (all []string) {
 		all = appendNew(all, path.Join(main.Expand("%S"), dir))
 	}
 	return all
+}
+
+func onlyRead(b podman.Bundle) (names []string) {
+	var written []string
+	for _, part := range b.Parts {
+		for _, m := range b.Mounts(part) {
+			name, _ := b.Locate(part.Expand(m.Source))
+			if m.ReadOnly {
+				names = appendNew(names, name)
+			} else {
+				written = append(written, name)
+			}
+		}
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(written, name) })
 }
 
 func networkVolumes(b podman.Bundle) (names []string) {

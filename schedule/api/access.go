@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -132,6 +133,9 @@ func (s *Server) machineName(r *http.Request, id string) string {
 // unitFor returns a unit as the sender of a request may see it.
 func unitFor(r *http.Request, u record.Unit) Unit {
 	if roleOf(r).Allows(RoleAdmin) {
+		if strings.HasPrefix(r.UserAgent(), fleetTools) {
+			u.File = proposal.AsWritten(u)
+		}
 		return unitOf(u)
 	}
 	u.File = unittext.Hide(u.File)

@@ -25,8 +25,9 @@ const (
 	commitTime = 10 * time.Minute
 )
 
-// ReleaseRequest asks for a release that differs from the present one in some units and secrets. Package deploy
-// makes such a request from a folder, and checks much more than the server does.
+// ReleaseRequest asks for a release that differs from the present one in some units and secrets. The server adds the
+// safe defaults to its new files, and refuses what would harm another application. Package deploy makes such a request
+// from a folder.
 type ReleaseRequest struct {
 	Application record.ApplicationName `json:"application"`
 	// Seen is the number of the last release that the sender has seen, or 0 for a new application.
@@ -44,6 +45,10 @@ type ReleaseRequest struct {
 	Secrets map[string][]byte `json:"secrets,omitempty"`
 	// Grace replaces the HealthGrace of the units that start without a rollout.
 	Grace time.Duration `json:"grace,omitempty"`
+	// TakeOver takes the sites, the secrets and the unused data of other applications. Continues names the applications
+	// that the sender's folder has been before. Their data and secrets count as its own.
+	TakeOver  bool                     `json:"takeOver,omitempty"`
+	Continues []record.ApplicationName `json:"continues,omitempty"`
 }
 
 // ReleaseUnit is a unit in a [ReleaseRequest].
@@ -139,6 +144,8 @@ func (body ReleaseRequest) parse() (q release.Request, _ error) {
 		StartAgain:  body.StartAgain,
 		Grace:       body.Grace,
 		Secrets:     body.Secrets,
+		TakeOver:    body.TakeOver,
+		Continues:   body.Continues,
 	}
 	files := map[string]*unit.File{}
 	for hash, options := range body.Files {

@@ -57,6 +57,10 @@ func notFoundIfInvalid(err error) error {
 // without a time limit until the unit is inactive.
 const oldFleetctl = "google-api-go-client/0.5"
 
+// fleetTools begins the User-Agent of fleetctl 1.0, and of the clients that are generated from the discovery document.
+// They compare a stored file with their own, so they do not see its safe defaults.
+const fleetTools = "google-api-"
+
 // putUnit creates a unit, replaces its file, or changes its desired state.
 func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) error {
 	var body Unit
@@ -70,12 +74,21 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 	if err != nil {
 		return failure(http.StatusBadRequest, err.Error())
 	}
-	hash := file.Hash()
 	old, err := s.reg.Unit(r.Context(), name)
 	newState := cmp.Or(body.DesiredState, old.DesiredState, record.Inactive)
 	if body.DesiredState == "" && r.UserAgent() == oldFleetctl {
 		newState = record.Inactive
 	}
+	if len(body.Options) == 0 {
+		file = old.File
+	}
+	if file != nil && (file.Hash() != old.Hash || old.DesiredState == record.Inactive) {
+		var refusal error
+		if file, refusal = s.reg.Admit(r.Context(), name, file, newState, body.OwnApplication); refusal != nil {
+			return refusal
+		}
+	}
+	hash := file.Hash()
 	switch {
 	case errors.Is(err, recordstore.ErrUnitNotFound) && len(body.Options) == 0:
 		return failure(http.StatusConflict, "unit does not exist and options field empty")

@@ -54,6 +54,8 @@ type UnitStatus struct {
 	NoStandby string `json:"noStandby,omitempty"`
 	// PrivateOn has the IDs of the machines on which the unit has [unit.State.KeepsPortsPrivate].
 	PrivateOn []string `json:"privateOn,omitempty"`
+	// Created is [record.Unit.Created].
+	Created uint64 `json:"created,omitempty"`
 }
 
 func privateOn(u record.UnitSummary) (machines []string) {
@@ -69,7 +71,7 @@ func privateOn(u record.UnitSummary) (machines []string) {
 func statusOf(o status.Overview) Status {
 	s := Status{Units: map[string]UnitStatus{}, Machines: map[string]MachineStatus{}, States: map[string][]UnitState{}, Moves: o.Moves}
 	for _, u := range o.Units {
-		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.NextRun, u.ActualState, u.NoStandby, privateOn(u)}
+		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.NextRun, u.ActualState, u.NoStandby, privateOn(u), u.Created}
 		if u.Rollout != nil {
 			s.Rollouts = append(s.Rollouts, rolloutOf(*u.Rollout))
 		}

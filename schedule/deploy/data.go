@@ -182,7 +182,7 @@ func (p *Plan) checkRenames(changed []record.Unit, left []string, remedy string)
 		for _, name := range left {
 			old := p.before.units[name]
 			_, volume, isShared := strings.Cut(firstCommon(written(u), written(old)), " ")
-			if isShared && !p.exists[u.Name] && old.DesiredState == record.Launched && u.DesiredState == record.Launched && !strings.Contains(name, "@") {
+			if isShared && !p.before.has(u.Name) && old.DesiredState == record.Launched && u.DesiredState == record.Launched && !strings.Contains(name, "@") {
 				err = errors.Join(err, p.units[u.Name].warn("Image", "", "").errorf(
 					"%s and %s, which the folder no longer has, would both write %s: "+remedy+" %[2]s first, or apply both in one folder",
 					u.Name, name, volume))

@@ -1,10 +1,16 @@
 package deploy_test
 
 import (
+	"encoding/json"
+	"errors"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -21,7 +27,7 @@ const plainCache = "[Container]\nImage=registry.example/cache\n"
 func (w *world) storeAsBefore(name, text string, desired record.State) {
 	f, err := unit.Parse([]byte(text))
 	w.ok(err)
-	w.ok(w.client.PutUnit(w.Context(), api.NewUnit(name, f, desired)))
+	w.ok(w.reg.CreateUnit(w.Context(), name, f, desired))
 }
 
 func (w *world) storedText(name string) string {
@@ -104,6 +110,54 @@ func TestAnOlderClusterGetsNoDefaults(t *testing.T) {
 		w.ok(err)
 		if got := w.storedText("cache.container"); got != plainCache || u.File.String() != plainCache {
 			t.Errorf("got %q from apply and %q from ReadUnit, want %q", got, u.File, plainCache)
+		}
+	})
+}
+
+func TestAClientWithoutDefaultsGetsThemFromTheServer(t *testing.T) {
+	const project = "services: {db: {image: db, restart: always, ports: ['5432:5432'], volumes: [rows:/rows]}}\nvolumes: {rows: {}}"
+	const defaults = `(?s).*\nPrivatePorts=yes\nAdmit=own\nPool=auto\n.*`
+	simulate(t, func(w *world) {
+		w.guardData()
+		w.ok(w.applyProject("shop", project, deploy.PlanOptions{}))
+		before := w.everything()
+		w.ok(errors.Join(w.putRaw("shop", project), w.commitRaw("shop", project, nil)))
+		time.Sleep(time.Minute)
+		w.want(w.everything(), regexp.QuoteMeta(before))
+
+		u := w.readProject("program", project).Units[0]
+		w.ok((*registry.Registry)(w.reg).CreateUnit(w.Context(), u.Name, u.File, record.Inactive))
+		w.ok(errors.Join(w.putRaw("unit", project), w.commitRaw("release", project, nil)))
+		time.Sleep(time.Minute)
+		for _, name := range []string{"shop", "program", "unit", "release"} {
+			w.want(w.storedText(name+"-db.container"), defaults)
+		}
+		plan, err := deploy.NewPlan(w.Context(), w.client, w.readProject("release", project), deploy.PlanOptions{})
+		w.ok(err)
+		w.want(plan.Changes, `\[\]`)
+	})
+}
+
+func TestTheToolsOfFleetSeeTheirOwnFile(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.guardData()
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg)})
+		w.ok(err)
+		for name, text := range map[string]string{
+			"plain.service": "[Service]\nExecStart=/db\nStateDirectory=plain\n",
+			"rules.service": "[X-Fleet]\nConflicts=web*\nBackup=all\n\n[Service]\nExecStart=/db\nStateDirectory=rules\n",
+		} {
+			w.ok(w.client.PutUnit(w.Context(), api.NewUnit(name, w.parse(text), record.Inactive)))
+			w.want(w.storedText(name), ".*Pool=auto.*")
+			request := httptest.NewRequest(http.MethodGet, "/fleet/v1/units/"+name, nil)
+			request.Header.Set("User-Agent", "google-api-go-client/0.5")
+			response := httptest.NewRecorder()
+			server.ServeHTTP(response, request)
+			var seen api.Unit
+			w.ok(json.Unmarshal(response.Body.Bytes(), &seen))
+			f, err := seen.File()
+			w.ok(err)
+			w.want(f, regexp.QuoteMeta(text))
 		}
 	})
 }

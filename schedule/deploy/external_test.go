@@ -82,6 +82,8 @@ func TestGuestsFollowTheOwner(t *testing.T) {
 
 		w.applies("owner", w.onLAN("owner", "", "driver: overlay"), "replace guest-app.container.*error: <nil>")
 		w.hasNetwork("guest", "Driver=overlay")
+		w.want(w.releasesOf("owner"), "apply succeeded, apply succeeded")
+		w.want(w.releasesOf("guest"), "apply succeeded, apply succeeded, apply succeeded")
 		w.applies("guest", guest, "^error: <nil>")
 		w.applies("owner", w.onLAN("owner", "", "driver: overlay, labels: [a=b]"), "network\nreplace owner-app.container\nerror: <nil>")
 	})

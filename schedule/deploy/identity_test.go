@@ -164,7 +164,7 @@ func TestASparedUnitGetsNoSecondWriter(t *testing.T) {
 		const database = ".container --\n[Container]\nImage=db\nVolume=rows:/rows"
 		w.wantPruned(files("-- db"+database), "start db.container\n")
 		_, err := w.readAndPrune(files("-- pg" + database))
-		w.want(err, ".*would both write rows: destroy db.container first.*")
+		w.want(err, "pg.container: line 3: rows has the data .* db.container still writes it: if it is obsolete, destroy db.container first.*")
 	})
 }
 

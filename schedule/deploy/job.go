@@ -90,20 +90,17 @@ func checkSchedule(ctx context.Context, c *api.Client, u Unit) error {
 	return u.warn("Schedule", "", "Schedule needs a timer, which a single file does not get: apply the folder, or write a timer instead").asError()
 }
 
-// prune is destroy for a plan. It first lets the jobs finish that it would cut short.
-func (p *Plan) prune(ctx context.Context, c *api.Client, changes []Change, o WaitOptions) ([]Change, error) {
+// prune destroys units of a plan. It first lets the jobs finish that it would cut short.
+func (p *Plan) prune(ctx context.Context, c *api.Client, changes []Change, o WaitOptions) error {
 	var doomed []record.Unit
 	for _, change := range changes {
-		if change.Verb != record.Destroy {
-			break
-		}
 		if slices.Contains(p.before.pruned, change.Unit) {
 			doomed = append(doomed, p.before.units[change.Unit])
 		}
 	}
 	if doomed != nil {
 		if err := p.awaitJobs(ctx, c, doomed, o); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	return destroy(ctx, c, changes, o)

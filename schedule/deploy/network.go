@@ -8,47 +8,38 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file checks the units on networks with Driver=overlay against each other.
+// This file compares the units on networks with Driver=overlay with each other.
 
-func (p *Plan) checkNetworks(c cluster, changed, folder []record.Unit) error {
-	for _, u := range changed {
-		warnings, err := c.checkNetworks(p.units[u.Name], u, folder)
-		if p.Warnings = distinct.Append(p.Warnings, warnings...); err != nil {
-			return err
-		}
+func (p *Plan) warnAboutNetworks(changed, folder []record.Unit) {
+	folder = withoutReplicas(folder)
+	for _, u := range withoutReplicas(changed) {
+		p.Warnings = distinct.Append(p.Warnings, p.before.warnAboutNetworks(p.units[u.Name], u, folder)...)
 	}
-	return nil
 }
 
-// checkNetworks compares a new or changed unit with the other units of its folder and of the cluster.
-// It refuses a name for which a container could get the address of another application.
-func (c cluster) checkNetworks(source Unit, u record.Unit, folder []record.Unit) (warnings []Warning, err error) {
+// warnAboutNetworks compares a new or changed unit with the other units of its folder and of the cluster.
+func (c cluster) warnAboutNetworks(source Unit, u record.Unit, folder []record.Unit) (warnings []Warning) {
 	if u.DesiredState == record.Inactive || len(u.Profile.Networks)+len(u.Profile.Shares) == 0 {
-		return nil, nil
+		return nil
 	}
-	others, inFolder := slices.Clone(folder), map[string]bool{}
+	inFolder := map[string]bool{}
 	for _, other := range folder {
 		inFolder[other.Name] = true
 	}
+	var outside []record.Unit
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		if !inFolder[name] && !slices.Contains(c.pruned, name) {
-			others = append(others, c.units[name])
+			outside = append(outside, c.units[name])
 		}
 	}
-	for _, other := range others {
+	for _, other := range slices.Concat(folder, withoutReplicas(outside)) {
 		if other.Name == u.Name || other.DesiredState == record.Inactive {
 			continue
-		}
-		const advice = "%s is the name of the container of %s, and Podman would also give it to the network %s, where it means %s: rename that container, and add NetworkAlias=%[1]s"
-		if name, network := leak(u, other); name != "" {
-			return nil, source.warnAtName(name, fmt.Sprintf(advice, name, u.Name, network, other.Name)).asError()
-		}
-		if name, network := leak(other, u); name != "" {
-			return nil, source.warnAtName(name, fmt.Sprintf(advice, name, other.Name, network, u.Name)).asError()
 		}
 		for _, pair := range [][2]record.Unit{{u, other}, {other, u}} {
 			for _, link := range pair[1].Profile.Shares {
@@ -60,7 +51,7 @@ func (c cluster) checkNetworks(source Unit, u record.Unit, folder []record.Unit)
 		}
 		n := sharedOverlay(u, other)
 		if name := firstCommon(n.Names, networkOf(other, n.Name).Names); name != "" && !inFolder[other.Name] && unit.Name(u.Name).Prefix() != unit.Name(other.Name).Prefix() {
-			warnings = append(warnings, source.warnAtName(name, fmt.Sprintf(
+			warnings = append(warnings, source.warnAt(proposal.PlaceOfName(u.Name, name), fmt.Sprintf(
 				"%s also means %s, which is on the network %s but not in the folder: for another application, use another network", name, other.Name, n.Name)))
 		}
 		for _, link := range u.Profile.Needs {
@@ -70,19 +61,7 @@ func (c cluster) checkNetworks(source Unit, u record.Unit, folder []record.Unit)
 			}
 		}
 	}
-	return warnings, nil
-}
-
-// leak returns a name of one unit that would hide the same name of the other unit, and the network of the latter.
-func leak(from, to record.Unit) (name, network string) {
-	for _, n := range from.Profile.Networks {
-		for _, m := range to.Profile.Networks {
-			if name := firstCommon(n.Exposed, m.Names); name != "" && (n.Overlay || m.Overlay) && networkOf(from, m.Name).Name == "" {
-				return name, m.Name
-			}
-		}
-	}
-	return "", ""
+	return warnings
 }
 
 // networkOf returns the named network of a unit, or the zero value.
@@ -111,16 +90,6 @@ func (u Unit) warnAboutOrder(next, other record.Unit) []Warning {
 	}
 	return []Warning{u.warn("After", other.Profile.Service, fmt.Sprintf(
 		"After= does not wait for %s on another machine: if the program exits without it, set Restart=always and RestartSec=3 in [Service]", other.Name))}
-}
-
-// warnAtName returns a warning for the line that gives a container a name.
-func (u Unit) warnAtName(name, text string) Warning {
-	for _, key := range []string{"NetworkAlias", "ContainerName", "PodName", "HostName", "Network", "PodmanArgs"} {
-		if w := u.warn(key, name, text); w.Line > 0 {
-			return w
-		}
-	}
-	return u.warn("", "", text)
 }
 
 func isOverlayDriver(o unit.Option) bool {

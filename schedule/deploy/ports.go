@@ -5,36 +5,13 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file has the safe defaults of ports, see defaults.go.
-
-// keepPortsPrivate closes the ports of databases and sites at public addresses. It does not ask whether the cluster has
-// such an address: the unit may later move to a new machine. See notePrivatePorts for its note.
-func keepPortsPrivate(next, _ record.Unit) safeDefault {
-	f, err := withOption(next.File, "PrivatePorts", "yes")
-	if err != nil {
-		return safeDefault{}
-	}
-	name := next.Name
-	if unit.Name(name).IsTemplate() { // its ports may depend on the instance
-		name = instanceName(name, 1)
-	}
-	o, _, _ := unit.ParseOptions(name, f) // an invalid instance has no ports
-	if !keepsPorts(o) {
-		return safeDefault{}
-	}
-	return safeDefault{value: "yes"}
-}
-
-func keepsPorts(o unit.Options) bool {
-	return o.PrivatePorts != nil || slices.ContainsFunc(o.Routes, func(r unit.Route) bool { return r.Inner })
-}
+// This file says which ports of a unit clients can reach.
 
 // notePrivatePorts names the ports that the next file closes at the public addresses of the machines.
 func (u Unit) notePrivatePorts(next, stored record.Unit, machines []record.Machine) (notes []Warning) {
@@ -70,9 +47,9 @@ func (u Unit) notePrivatePorts(next, stored record.Unit, machines []record.Machi
 }
 
 // askAboutPrivatePorts is notePrivatePorts for ReadUnit.
-func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.File, stored record.Unit) ([]Warning, error) {
-	next, err := record.Unit{Name: u.Name}.WithFile(f)
-	if err != nil || !keepsPorts(next.Options) {
+func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, stored record.Unit) ([]Warning, error) {
+	next, err := record.Unit{Name: u.Name}.WithFile(u.File)
+	if err != nil || next.Options.PrivatePorts == nil && next.Options.Routes == nil {
 		return nil, err
 	}
 	all, err := c.Machines(ctx)
@@ -84,43 +61,4 @@ func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.F
 		machines = append(machines, m.Stored())
 	}
 	return u.notePrivatePorts(next, stored, machines), nil
-}
-
-// losesTarget reports whether the machines would reach the target of a route only at a port that stays private.
-func losesTarget(u record.Unit, r unit.Route, machines []record.Machine) bool {
-	isTarget := func(p unit.ContainerPort) bool { return p.OnMachine() == unit.Port{Number: r.Target} }
-	talksInPublic := func(m record.Machine) bool { return sockets.IsPublic(m.PublicIP) }
-	return slices.ContainsFunc(u.Options.PrivatePorts, isTarget) && slices.ContainsFunc(machines, talksInPublic)
-}
-
-// admitOwn closes the private ports of a container to the containers of other applications.
-func admitOwn(next, stored record.Unit) safeDefault {
-	if !hasPrivatePorts(next) {
-		return safeDefault{}
-	}
-	d := safeDefault{value: unit.AdmitOwn}
-	if stored.Name != "" {
-		d.note = "its private ports now admit only the machines, and the containers of its application and its networks: " +
-			"for other applications, list their names in the option Admit, or set it to all"
-	}
-	return d
-}
-
-// hasPrivatePorts reports whether containers on other networks or machines reach ports that a unit does not publish.
-func hasPrivatePorts(u record.Unit) bool {
-	suffix := unit.Name(u.Name).Suffix()
-	isRoutePrivate := func(r unit.Route) bool { return r.Private }
-	switch {
-	case suffix != ".container" && suffix != ".pod", usesHostNetwork(u):
-		return false
-	case slices.ContainsFunc(u.Profile.Ports, unit.ContainerPort.IsPrivate), slices.ContainsFunc(u.Options.Routes, isRoutePrivate):
-		return true
-	case u.Options.PrivatePorts != nil:
-		return true
-	case u.Profile.Job: // it serves no port, and a new line would run it again
-		return false
-	case u.Profile.Compose.IsSet():
-		return slices.ContainsFunc(u.Profile.Networks, func(n unit.Network) bool { return n.Overlay })
-	}
-	return true // each port on which it listens
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -26,15 +27,15 @@ const (
 	plainNameMark = "PlainName"
 	filesMark     = "FilesFrom"
 	mountMark     = "MountFrom"
-	secretMark    = "Secret"
+	secretMark    = proposal.SecretMark
 )
 
 // planProject checks a project against its past, finds the secrets to store, and marks the units.
-func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f Folder, units []Unit, s secretRules) error {
+func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f Folder, units []Unit) error {
 	if err := errors.Join(c.checkProjectName(f.project), c.checkMounts(f.project.Shell, units)); err != nil {
 		return err
 	}
-	versions, err := p.planSecrets(ctx, client, c, f, s)
+	versions, err := p.planSecrets(ctx, client, f, units)
 	if err != nil {
 		return err
 	}
@@ -204,13 +205,13 @@ func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []s
 }
 
 // warnAboutOrphans names the services that run on, although their project no longer has them.
-func (c cluster) warnAboutOrphans(leftovers []string, scope *runScope) (warnings []Warning) {
+func (c cluster) warnAboutOrphans(leftovers []string) (warnings []Warning) {
 	for _, name := range leftovers {
 		u := c.units[name]
-		if u.Profile.Compose.IsSet() && u.DesiredState == record.Launched && scope == nil {
+		if u.Profile.Compose.IsSet() && u.DesiredState == record.Launched {
 			warnings = append(warnings, Warning{File: name, Text: "the project no longer starts this service, and it keeps running: to destroy it, add --prune"})
 		}
-		if u.Profile.ScheduleOf != "" && u.DesiredState == record.Launched && scope == nil {
+		if u.Profile.ScheduleOf != "" && u.DesiredState == record.Launched {
 			warnings = append(warnings, Warning{File: name, Text: "the folder no longer has its job, which keeps its schedule: to destroy both, add --prune"})
 		}
 	}

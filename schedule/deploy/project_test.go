@@ -191,8 +191,8 @@ func TestAProjectBringsItsSecrets(t *testing.T) {
 
 		const other = "services: {db: {image: db, secrets: [key]}}\nsecrets: {key: {name: $NAME, environment: KEY}}"
 		w.ok(w.client.SetSecret(w.Context(), "unused", []byte("x")))
-		w.wantProject(other, "--name=blog NAME=unused KEY=y", "the project has not used it so far")
-		w.wantProject(other, "--name=blog NAME=shop_key KEY=y", "shop-db.container of another application uses it")
+		w.wantProject(other, "--name=blog NAME=unused KEY=y", "the application blog has not used it so far")
+		w.wantProject(other, "--name=blog NAME=shop_key KEY=y", "the secret shop_key belongs to shop-db.container of the application shop")
 		wantValue("hunter3")
 		w.wantProject(other, "--name=blog NAME=shop_key KEY=y --take-over", "[store the changed secret shop_key from the variable KEY] [start blog-db.container]")
 	})

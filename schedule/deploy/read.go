@@ -171,10 +171,7 @@ func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e bundle.Entry
 	if err != nil {
 		return Unit{}, nil, err
 	}
-	names, err := state.checkNetworks(u, next, nil)
-	if err != nil {
-		return Unit{}, nil, err
-	}
+	names := state.warnAboutNetworks(u, next, nil)
 	more, err := state.nameData(units[:1], units[1:]...)
 	return units[0], slices.Concat(warnings, names, more), err
 }

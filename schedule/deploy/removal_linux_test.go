@@ -176,7 +176,7 @@ func TestARemovalSparesWhatOthersUseAndPathsOfTheMachine(t *testing.T) {
 		p.locked(func() { p.allowsTornVolumes = true })
 		p.ok(p.reg.SetSecret(p.Context(), "mail", []byte("a")))
 		p.openApplication("shop", environment("shop", "m1", "Secrets=mail", "common:/common", "/srv/media:/media"))
-		p.openApplication("wiki", folderOf("wiki.container", container("common:/common")+"Secrets=mail"))
+		p.openApplication("wiki", folderOf("wiki.container", container("common:/common")+"Secrets=mail\nExternal=common"))
 		p.want(describeItems(p.planRemoval("shop")),
 			"volume /srv/media m1 host-path, volume common m1 in-use wiki, volume shop_data m1, volume shop_log m1, (point m1 mixed, )?secret mail in-use wiki")
 		p.mustRemove("shop")

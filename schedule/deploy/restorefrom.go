@@ -64,11 +64,11 @@ type ReplacedVolume struct {
 // needs cluster level 7. The error may match [ErrNoApplication] or [ErrNoCommonVolume].
 func NewRestorePlan(ctx context.Context, client *api.Client, application string, source DataSource) (*RestorePlan, error) {
 	p := &RestorePlan{Application: record.ApplicationName(application), From: record.ApplicationName(source.Application)}
-	c, _, status, err := readForPlan(ctx, client)
+	c, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
 	}
-	if err := layout.AllowsRestoreFrom(status.Level); err != nil { // an earlier server would take the application's own backup
+	if err := layout.AllowsRestoreFrom(c.status.Level); err != nil { // an earlier server would take the application's own backup
 		return nil, err
 	}
 	groups, err := client.VolumeGroups(ctx)

@@ -84,7 +84,7 @@ func (p *Plan) rollBack(ctx context.Context, c *api.Client, o WaitOptions) error
 		return nil
 	}
 	p.expectUnits(q.Application, done.Steps)
-	return p.watch(ctx, c, done.Release, p.sites(), o)
+	return p.watch(ctx, c, done.Release, o)
 }
 
 // expectUnits sets the units that a rollback waits for. The client has not read their next files, so it takes the time

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,11 +68,11 @@ const closeTimeout = 30 * time.Second
 // For a deployed service, the Folder needs only its Name, which is that of the project. It may lack that, too, if
 // only one project has the service.
 func NewRun(ctx context.Context, c *api.Client, f Folder, service string, o RunOptions) (*Run, error) {
-	state, _, status, err := readForPlan(ctx, c)
+	state, err := readForPlan(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	start := runStart{client: c, cluster: state, status: status, RunOptions: o}
+	start := runStart{client: c, cluster: state, RunOptions: o}
 	var source runSource
 	deployed, err := state.list().deployedService(f.projectName(), service)
 	switch {
@@ -103,7 +102,6 @@ type runStart struct {
 	RunOptions
 	client  *api.Client
 	cluster cluster
-	status  api.Status
 }
 
 // runSource is the service of a Run, with its images.
@@ -169,7 +167,7 @@ func (s runStart) fromFolder(ctx context.Context, f Folder, service string) (sou
 		return source, err
 	}
 	p.search = nil // the plan is about to lose the service
-	source = runSource{p.units[own.Name].Unit, cmp.Or(p.applications[own.Name], p.before.applicationOf(own.Name))}
+	source = runSource{p.units[own.Name].Unit, p.applicationOf(own.Name)}
 	if scope.isDeployed {
 		if err := s.startDependencies(ctx, unit.ProfileOf(own.Name, own.File).Compose); err != nil {
 			return source, err
@@ -177,12 +175,13 @@ func (s runStart) fromFolder(ctx context.Context, f Folder, service string) (sou
 		return source, p.storeSecrets(ctx, s.client, s.Wait)
 	}
 	delete(p.units, own.Name)
-	maps.DeleteFunc(p.units, func(name string, _ Unit) bool { return p.exists[name] })
+	maps.DeleteFunc(p.units, func(name string, _ Unit) bool { return p.before.has(name) })
 	p.Changes = slices.DeleteFunc(p.Changes, func(c Change) bool { return p.units[c.Unit].Name == "" })
 	if err := p.storeSecrets(ctx, s.client, s.Wait); err != nil {
 		return source, err
 	}
-	return source, p.apply(ctx, s.client, nil, s.Wait)
+	p.Secrets = nil
+	return source, p.carryOut(ctx, s.client, s.Wait)
 }
 
 // hasProject reports whether the cluster has a part of the project of a folder.
@@ -196,21 +195,15 @@ func (c cluster) hasProject(f Folder) bool {
 	return false
 }
 
-// keepNewSecrets drops the secrets of a plan that the cluster has, or that none of its units needs.
+// keepNewSecrets drops the secrets of a plan that the cluster has.
 func (p *Plan) keepNewSecrets() {
-	var needed []string
-	for _, u := range p.units {
-		needed = append(needed, u.File.Values("X-Fleet", "Secrets")...)
-	}
 	var kept []SecretChange
 	for _, s := range p.Secrets {
-		switch {
-		case !slices.Contains(needed, s.Name):
-		case s.IsNew:
+		if s.IsNew {
 			kept = append(kept, s)
-		default:
-			p.Warnings = append(p.Warnings, Warning{Text: fmt.Sprintf("the command gets the stored secret %s, which differs from %s", s.Name, s.Source)})
+			continue
 		}
+		p.Warnings = append(p.Warnings, Warning{Text: fmt.Sprintf("the command gets the stored secret %s, which differs from %s", s.Name, s.Source)})
 	}
 	p.Secrets = kept
 }
@@ -234,7 +227,7 @@ func (s runStart) startDependencies(ctx context.Context, service unit.ComposeSer
 		}
 		seen = append(seen, name)
 		all = append(all, u.Profile.Compose.DependsOn...)
-		status := s.status.Units[name]
+		status := s.cluster.status.Units[name]
 		hasEndedBefore := status.LastRun.Result == record.JobSucceeded || status.LastRun.Result == record.JobReleased
 		isJob := u.Profile.Oneshot || hasEndedBefore
 		isStopped := status.Verdict.Kind == record.Stopped
@@ -287,7 +280,7 @@ func (s runStart) oneOff(service unit.Unit) (unit.Unit, error) {
 	if err != nil {
 		return oneOff, err
 	}
-	if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(oneOff.File, s.status.Level)); ok {
+	if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(oneOff.File, s.cluster.status.Level)); ok {
 		return oneOff, errors.New(e.Reason)
 	}
 	return oneOff, nil
@@ -315,8 +308,7 @@ func (r *Run) Exec(ctx context.Context, e api.Exec) (status int, err error) {
 func (r *Run) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
-	_, err := destroy(ctx, r.client, []Change{{Verb: record.Destroy, Unit: r.Unit}}, WaitOptions{})
-	return err
+	return destroy(ctx, r.client, []Change{{Verb: record.Destroy, Unit: r.Unit}}, WaitOptions{})
 }
 
 // runScope limits a plan to what a Run needs.
@@ -326,14 +318,11 @@ type runScope struct {
 	isDeployed bool // the project exists, so the plan has only the service
 }
 
-// narrow returns the units for the plan. A nil scope has all units.
+// narrow returns the units for the plan.
 //
 // The first unit that writes a volume binds its group to a machine. So a new unit that can run only on some machines
 // is loaded, although the command does not need it.
 func (s *runScope) narrow(units []Unit, c cluster) (narrowed []Unit) {
-	if s == nil {
-		return units
-	}
 	if s.isDeployed {
 		return slices.DeleteFunc(units, func(u Unit) bool { return u.Name != s.service })
 	}

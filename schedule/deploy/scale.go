@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/bundle"
@@ -60,10 +59,11 @@ func ParseScale(text string) (Scale, error) {
 //
 // From then on, [NewPlan] counts these instances as a part of the folder that has the template.
 func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Plan, error) {
-	c, rollouts, status, err := readForPlan(ctx, client)
+	c, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
 	}
+	rollouts := c.status.Rollouts
 	p := &Plan{units: map[string]Unit{}, scales: map[string]int{}}
 	var changed []record.Unit
 	for _, s := range scales {
@@ -95,7 +95,7 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 			}
 			next.DesiredState = record.Launched
 			p.units[name] = Unit{bundle.Entry{Unit: unit.Unit{Name: name, File: next.File}}, record.Launched}
-			if change := compare(c.stored(name), next, status.Units[name], nil); change.Verb != "" {
+			if change := compare(c.stored(name), next, c.status.Units[name], nil); change.Verb != "" {
 				p.Changes, changed = append(p.Changes, change), append(changed, next)
 			}
 		}
@@ -113,16 +113,21 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 	for _, name := range c.pruned {
 		p.Changes = append(p.Changes, c.destruction(name))
 	}
-	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkNetworks(c, changed, changed)); err != nil {
+	p.before = c
+	var started []Unit
+	for _, u := range changed {
+		started = append(started, p.units[u.Name])
+	}
+	if err := p.preview(started); err != nil {
 		return nil, err
 	}
-	search := &dataSearch{client: client, cluster: c, guardsData: status.GuardsData}
+	p.warnAboutNetworks(changed, changed)
+	search := &dataSearch{client: client, cluster: c, guardsData: c.status.GuardsData}
 	search.startEmpty = slices.ContainsFunc(scales, func(s Scale) bool { return s.StartEmpty })
 	if err := p.planSearch(ctx, search, changed); err != nil {
 		return nil, err
 	}
-	p.before = c
-	if err := p.planRelease(ctx, client, status, record.ByScale, ""); err != nil {
+	if err := p.planReleases(ctx, client, record.ByScale, ""); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -201,12 +206,7 @@ func (p *Plan) scale(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return fmt.Errorf("list unit states: %w", err)
 	}
 	leaving = slices.DeleteFunc(leaving, func(s api.UnitState) bool { return !p.isSurplus(s.Name) })
-	if p.needsRelease() {
-		err = p.applyAsRelease(ctx, c, nil, o)
-	} else {
-		err = p.scaleUnits(ctx, c, o)
-	}
-	if err != nil || len(leaving) == 0 {
+	if err := p.carryOut(ctx, c, o); err != nil || len(leaving) == 0 {
 		return err
 	}
 	var names []string
@@ -235,7 +235,7 @@ func (p *Plan) scaleUnits(ctx context.Context, c *api.Client, o WaitOptions) err
 	if err := p.record(ctx, c, func(stored, desired int) int { return max(stored, desired) }); err != nil {
 		return err
 	}
-	if err := p.apply(ctx, c, nil, o); err != nil {
+	if err := p.applyUnits(ctx, c, o); err != nil {
 		return err
 	}
 	return p.record(ctx, c, func(_, desired int) int { return desired })
@@ -255,18 +255,6 @@ func (p *Plan) record(ctx context.Context, c *api.Client, choose func(stored, de
 	return nil
 }
 
-// putLate stores a unit that does not run. A template keeps its number of instances.
-func putLate(ctx context.Context, c *api.Client, u Unit) error {
-	if unit.Name(u.Name).IsTemplate() {
-		_, n, err := readTemplate(ctx, c, u.Name)
-		if err != nil && !errors.Is(err, recordstore.ErrUnitNotFound) {
-			return err
-		}
-		u.File = withScale(u.File, n)
-	}
-	return c.PutUnit(ctx, api.NewUnit(u.Name, u.File, u.DesiredState))
-}
-
 func readTemplate(ctx context.Context, c *api.Client, name string) (_ *unit.File, instances int, err error) {
 	u, err := c.Unit(ctx, name)
 	if err != nil {
@@ -279,7 +267,7 @@ func readTemplate(ctx context.Context, c *api.Client, name string) (_ *unit.File
 // followers returns the instances in the cluster that get the file of a template of the folder, though the
 // folder does not have them. These are the instances that a scale plan has made. Unless the plan prunes them,
 // a changed template also takes along the other instances that have its stored file.
-func (c cluster) followers(folder []Unit, rollouts []api.Rollout) (all []Unit, warnings []Warning, err error) {
+func (c cluster) followers(folder []Unit) (all []Unit, warnings []Warning, err error) {
 	byName := map[string]Unit{}
 	for _, u := range folder {
 		byName[u.Name] = u
@@ -290,7 +278,7 @@ func (c cluster) followers(folder []Unit, rollouts []api.Rollout) (all []Unit, w
 			continue
 		}
 		stored := c.units[template.Name].Hash
-		wasCopy := slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.Unit == name && r.PreviousHash == stored.String() })
+		wasCopy := slices.ContainsFunc(c.status.Rollouts, func(r api.Rollout) bool { return r.Unit == name && r.PreviousHash == stored.String() })
 		switch {
 		case c.isScaled(name):
 		case template.Builds != nil && old.Hash == stored && !slices.Contains(c.pruned, name): // only the image may change

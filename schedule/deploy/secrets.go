@@ -9,9 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -40,62 +38,29 @@ func (s SecretChange) String() string {
 	return "store the changed secret " + s.Name + " from " + s.Source
 }
 
-// secretRules say which secrets a plan may replace.
-type secretRules struct {
-	id       identity
-	takeOver bool
-}
-
-// planSecrets sets p.Secrets, and returns the comparisons by name.
-func (p *Plan) planSecrets(ctx context.Context, client *api.Client, c cluster, f Folder, rules secretRules) (map[string]record.SecretComparison, error) {
-	if len(f.project.Secrets) == 0 {
-		return nil, nil
-	}
-	stored, err := client.Secrets(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list secrets: %w", err)
-	}
+// planSecrets sets p.Secrets, and returns the comparisons by name. It leaves out the secrets that only other units of
+// the folder use.
+func (p *Plan) planSecrets(ctx context.Context, client *api.Client, f Folder, units []Unit) (map[string]record.SecretComparison, error) {
 	comparisons := map[string]record.SecretComparison{}
 	for _, name := range slices.Sorted(maps.Keys(f.project.Secrets)) {
+		usesIt := func(u Unit) bool { return slices.Contains(u.File.Values("X-Fleet", "Secrets"), name) }
+		if !slices.ContainsFunc(units, usesIt) && slices.ContainsFunc(f.Units, usesIt) {
+			continue
+		}
 		secret := f.project.Secrets[name]
-		exists := slices.ContainsFunc(stored, func(s record.SecretUse) bool { return s.Name == name })
 		if len(secret.Value()) > record.MaxSecretBytes {
 			return nil, fmt.Errorf("%s is larger than the %d bytes of a secret", secret.Source, record.MaxSecretBytes)
 		}
-		if comparisons[name], err = client.CompareSecret(ctx, name, secret.Value()); err != nil {
+		compared, err := client.CompareSecret(ctx, name, secret.Value())
+		if err != nil {
 			return nil, fmt.Errorf("compare the secret %s with %s: %w", name, secret.Source, err)
 		}
-		if comparisons[name].IsStored {
-			continue
+		comparisons[name] = compared
+		if !compared.IsStored {
+			p.Secrets = append(p.Secrets, SecretChange{Name: name, Source: secret.Source, IsNew: !slices.Contains(p.before.secrets, name), value: secret.Value})
 		}
-		if owner := c.otherOwnerOf(name, f, rules.id); exists && owner != "" && !rules.takeOver {
-			const text = "the secret %s differs from %s, and %s: give the secret another name, mark it as external, or {set PlanOptions.TakeOver|add --take-over}"
-			return nil, errkind.Conflict(flagtext.Errorf(text, name, secret.Source, owner))
-		}
-		p.Secrets = append(p.Secrets, SecretChange{Name: name, Source: secret.Source, IsNew: !exists, value: secret.Value})
 	}
 	return comparisons, nil
-}
-
-// otherOwnerOf says why a secret may belong to something else than a folder, or returns "".
-func (c cluster) otherOwnerOf(secret string, f Folder, id identity) string {
-	isUsed := false
-	for _, name := range slices.Sorted(maps.Keys(c.units)) {
-		u, application := c.units[name], c.applicationOf(name)
-		isOfProject := u.File.Value(composefile.Section, "Project") == f.project.Name
-		isOfApplication := application != "" && id.same[application]
-		switch {
-		case !slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), secret):
-		case f.has(name) || isOfProject || isOfApplication:
-			isUsed = true
-		default:
-			return name + " of another application uses it"
-		}
-	}
-	if !isUsed && !strings.HasPrefix(secret, f.project.Name+"_") {
-		return "the project has not used it so far"
-	}
-	return ""
 }
 
 // secretMarks returns a mark for each secret of a unit. A + follows the fingerprint each time that the same value
@@ -119,11 +84,6 @@ func secretMarks(comparisons map[string]record.SecretComparison, u Unit, old *un
 		}
 	}
 	return marks
-}
-
-// storesSecret reports whether a secret exists before the plan changes a unit.
-func (p *Plan) storesSecret(name string) bool {
-	return slices.ContainsFunc(p.Secrets, func(s SecretChange) bool { return s.Name == name })
 }
 
 func (p *Plan) storeSecrets(ctx context.Context, c *api.Client, o WaitOptions) error {

@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/standin"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -21,97 +20,54 @@ import (
 // OwnSection marks a unit that a command of strake has made: the section has the key Command. A plan never prunes it.
 const OwnSection = "X-Strake"
 
-func isOwn(u record.Unit) bool { return commandOf(u) != "" }
-
-func commandOf(u record.Unit) string {
-	if u.File == nil {
-		return ""
-	}
-	return u.File.Value(OwnSection, "Command")
-}
+func isOwn(u record.Unit) bool { return u.File.Value(OwnSection, "Command") != "" }
 
 func (c cluster) hasHTTPS() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u record.Unit) bool { return commandOf(u) == "https" })
+	for _, u := range c.units {
+		if layout.IsProxy(u) {
+			return true
+		}
+	}
+	return false
 }
 
-// checkServices refuses the options that the registry would refuse, before the plan changes anything.
-func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []record.Unit) (failed error) {
-	if !slices.ContainsFunc(changed, func(u record.Unit) bool {
-		hasPorts := u.Options.Routes != nil || u.Profile.Ports != nil
-		return hasPorts || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
-	}) {
-		return nil
-	}
-	o, err := client.Overview(ctx)
-	if err != nil {
-		return err
-	}
+// warnAboutServices names the ports and sites that clients cannot reach as the files suggest.
+func (p *Plan) warnAboutServices(changed []record.Unit) {
+	c := p.before
 	hasHTTPS := c.hasHTTPS()
-	before := maps.Clone(c.units)
-	for _, change := range p.Changes {
-		if change.Verb != record.Destroy {
-			break
-		}
-		delete(before, change.Unit)
-	}
-	after := maps.Clone(before)
 	for _, u := range changed {
-		after[u.Name] = u
-	}
-	for _, u := range changed {
-		// A frontend must be free before and after: the plan writes the units one by one.
-		for _, units := range []map[string]record.Unit{before, after} {
-			if e, ok := errors.AsType[*unit.OptionError](layout.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
-				failed = errors.Join(failed, p.units[u.Name].warn(e.Key, "", "").errorf("%s"+c.adviseOnFrontend(u, after), e.Reason))
-				break
-			}
-		}
-		failed = errors.Join(failed, p.checkPrivatePorts(u, o.Machines))
-		p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].notePrivatePorts(u, c.units[u.Name], o.Machines)...)
-		p.warnAboutPublicPorts(u, o.Machines)
+		source := p.units[u.Name]
+		warn := func(key, value, text string) { p.Warnings = distinct.Append(p.Warnings, source.warn(key, value, text)) }
+		p.Warnings = distinct.Append(p.Warnings, source.notePrivatePorts(u, c.units[u.Name], c.machines)...)
+		p.warnAboutPublicPorts(u, c.machines)
 		for _, r := range u.Options.Routes {
-			if r.Addr.IsValid() && !traffic.HasSubnet(o.Machines, r.Addr) {
-				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Expose", r.Addr.String(), "no client can reach "+r.Addr.String()+": it is in the subnet of no machine"))
+			if r.Addr.IsValid() && !traffic.HasSubnet(c.machines, r.Addr) {
+				warn("Expose", r.Addr.String(), "no client can reach "+r.Addr.String()+": it is in the subnet of no machine")
 			}
 		}
-		if !hasHTTPS && slices.ContainsFunc(u.Options.Routes, func(r unit.Route) bool { return r.Host != "" }) {
-			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Host", "", "no client can reach the unit until you run strake https"))
+		site := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Host != "" })
+		if site >= 0 && !hasHTTPS {
+			warn("Host", "", "no client can reach the unit until you run strake https")
 		}
-		if u.Options.AtMostOnce > 0 && len(o.Machines) == 2 {
-			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("AtMostOnce", "", "with two machines and no witness, the unit stops when either machine fails"))
+		if site >= 0 && len(c.machines) > 1 && !u.Global() {
+			for _, port := range portsOfOneMachine(u) {
+				const text = "port %d answers on only one machine, and %s may lead to the others: to serve it on all, replace it by the option Expose with %[1]d:%[3]d"
+				warn("PublishPort", fmt.Sprint(port.Published.Port()), fmt.Sprintf(text, port.Published.Port(), u.Options.Routes[site].Host, port.Port.Number))
+			}
+		}
+		if u.Options.AtMostOnce > 0 && len(c.machines) == 2 {
+			warn("AtMostOnce", "", "with two machines and no witness, the unit stops when either machine fails")
 		}
 	}
-	return failed
 }
 
-// adviseOnFrontend returns the next step if a unit wants a frontend that its folder takes from another unit, or "".
-// The result is a part of a format for flagtext.Errorf.
-func (c cluster) adviseOnFrontend(u record.Unit, after map[string]record.Unit) string {
-	for _, name := range slices.Sorted(maps.Keys(c.units)) {
-		switch {
-		case !release.SharesFrontend(c.units[name], u), slices.Contains(c.pruned, name):
-		case slices.Contains(c.former, name):
-			return ", which the folder no longer has: " + setPrune + " to destroy it first"
-		case !release.SharesFrontend(after[name], u):
-			return ": apply the folder once without this line, and then with it"
-		}
-	}
-	return ""
-}
-
-// checkPrivatePorts refuses a route with a private target if the settings of each machine rule it out.
-func (p *Plan) checkPrivatePorts(u record.Unit, machines []record.Machine) error {
-	i := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Private || losesTarget(u, r, machines) })
-	isAble := func(m record.Machine) bool { return m.Facts[traffic.NoPrivatePortsFact] == "" }
-	if i < 0 || len(machines) == 0 || slices.ContainsFunc(machines, isAble) {
-		return nil
-	}
-	key := "Expose"
-	if u.Options.Routes[i].Host != "" {
-		key = "Host"
-	}
-	const reason = "%s needs a port that is published on all addresses, because %s in /etc/strake.yaml rules out private ports: write 0.0.0.0: before the port"
-	return p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).asError()
+// portsOfOneMachine returns the TCP ports that a unit publishes for all clients, and that none of its routes serves.
+func portsOfOneMachine(u record.Unit) []unit.ContainerPort {
+	return slices.DeleteFunc(slices.Clone(u.Profile.Ports), func(p unit.ContainerPort) bool {
+		isPublic := p.Published.Addr().IsUnspecified() && p.Published.Port() != 0 && !slices.Contains(u.Options.PrivatePorts, p)
+		isServed := slices.ContainsFunc(u.Options.Routes, func(r unit.Route) bool { return standin.PortInContainer(u, r) == p.Port.Number })
+		return !isPublic || isServed || p.Port.UDP
+	})
 }
 
 func (p *Plan) warnAboutPublicPorts(u record.Unit, machines []record.Machine) {

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -258,9 +259,9 @@ func TestAFrontendOfAnotherUnitIsRefusedAndNothingChanges(t *testing.T) {
 			"Expose=192.0.2.2:80": "192.0.2.2 is the own address of m2", "Expose=8080": "web@1.service listens on port 8080",
 		} {
 			_, err := w.apply(files(other+line), deploy.PlanOptions{})
-			w.want(err, `b.service: line 5: \w+ is not possible: `+want)
+			w.want(err, `b.service: line 5: \w+ is not possible: `+want+"(: .*)?")
 			f, _ := unit.Parse(files(other + line)["b.service"].Data)
-			if _, ok := errors.AsType[*record.InvalidError](w.reg.CreateUnit(w.Context(), "b.service", f, record.Launched)); !ok {
+			if _, ok := errors.AsType[*record.InvalidError]((*registry.Registry)(w.reg).CreateUnit(w.Context(), "b.service", f, record.Launched)); !ok {
 				w.Errorf("the registry takes %s", line)
 			}
 		}
@@ -278,16 +279,16 @@ func TestAUnitWithASiteIsRenamedInOneApply(t *testing.T) {
 		w.folderName = "shop"
 		w.deploy(service("db", "") + service("web", host))
 
-		_, err := w.apply(files(service("db", host)+service("web", "")), deploy.PlanOptions{})
-		w.want(err, "db.service: line 5: .* belongs to web.service: apply the folder once without this line, and then with it")
 		renamed := files(service("db", "") + service("site", host))
-		_, err = w.apply(renamed, deploy.PlanOptions{})
-		w.want(err, "site.service: line 5: .* belongs to web.service, which the folder no longer has: add --prune to destroy it first")
+		_, err := w.apply(renamed, deploy.PlanOptions{})
+		w.want(err, "site.service: line 5: .* belongs to web.service, which the folder no longer has: add --prune to destroy it")
 		w.want(w.countStarts(), "map.db.service:1 web.service:1.")
 
+		stop := w.followSite("shop.example")
 		out, err := w.apply(renamed, deploy.PlanOptions{Prune: true})
 		w.ok(err)
-		w.want(out, "(?s).*destroy web.service\nstart site.service\n.*")
+		w.want(out, "(?s).*start site.service\ndestroy web.service\n.*")
+		w.want(stop(), "web site")
 	})
 }
 

@@ -25,6 +25,7 @@ import (
 //  5. The store keeps nothing of applications that are gone.
 //  6. The shop runs one whole release, on data that has had its migration.
 //  7. While a quorum and a usable copy exist, the site answers again within Failover= and a minute.
+//  8. No other application gets the site or the data of the shop.
 //
 // The world checks at each start that a unit has its data and its image, and that no guarded unit runs twice.
 
@@ -290,6 +291,7 @@ func (s *simulation) checkRound(c command, result error) {
 	s.checkVersion(c, result)
 	s.checkRows(c)
 	s.checkPoints(c)
+	s.checkOwners()
 	s.keptNews = listFindings(s.findings())
 	for _, g := range s.cache.VolumeGroups() {
 		for _, k := range g.Kept {
@@ -331,6 +333,20 @@ func (s *simulation) checkVersion(c command, result error) {
 	if latest.State == record.ReleaseSucceeded {
 		s.versions[latest.Number] = version
 	}
+}
+
+// checkOwners checks promise 8 by the files on the machines.
+func (s *simulation) checkOwners() {
+	s.locked(func() {
+		for id, m := range s.machines {
+			for name, u := range m.units {
+				text := u.file.String()
+				if !strings.HasPrefix(name, "shop-") && (strings.Contains(text, shopRows) || strings.Contains(text, shopSite.Host)) {
+					s.Errorf("%s on %s has the site or the data of the shop", name, id)
+				}
+			}
+		}
+	})
 }
 
 // checkRows checks the first part of promise 1. From then on, the live data is what counts.

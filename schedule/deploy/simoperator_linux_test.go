@@ -141,7 +141,7 @@ func (s *simulation) drawCommand() command {
 	s.push("x", fmt.Sprint("v", s.IntN(1000))) // only a pull may notice that
 	all := []func() command{
 		s.wait, s.wait, s.deployGood, s.deployGood, s.deployGood, s.deployBad, s.deployBad, s.rollBackShop, s.drainSource, s.drainSource,
-		s.drainAny, s.restoreShop, s.backUpAll, s.replaceMachine, s.destroyShop, s.changeNeighbour, s.restartUnits, s.restForAWeek,
+		s.drainAny, s.restoreShop, s.backUpAll, s.replaceMachine, s.destroyShop, s.changeNeighbour, s.deployRival, s.restartUnits, s.restForAWeek,
 	}
 	if s.IntN(6) == 0 {
 		s.beginNight()
@@ -316,6 +316,17 @@ func (s *simulation) changeNeighbour() command {
 	folder := s.folderOf(a)
 	return command{
 		text: "gives the neighbour " + change, phases: []phase{releaseSending, releaseRolling, releaseStarting}, mustFail: change == "a fault",
+		run: func(ctx context.Context, c *api.Client) error { return applyFolder(ctx, c, folder) },
+	}
+}
+
+// deployRival applies a further application that wants the site or the data of the shop.
+func (s *simulation) deployRival() command {
+	wants := s.pick("[X-Fleet]\nHost=shop.example", "Volume="+shopRows+":/rows")
+	rival := &application{name: "staging", dir: files("-- staging.container --\n[Container]\nImage=app1\nPublishPort=8081:80\n" + wants)}
+	folder := s.folderOf(rival)
+	return command{
+		text: fmt.Sprintf("deploys a rival with %q", wants), phases: []phase{anyTime}, mustFail: true,
 		run: func(ctx context.Context, c *api.Client) error { return applyFolder(ctx, c, folder) },
 	}
 }

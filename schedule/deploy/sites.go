@@ -18,10 +18,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// siteStartLimit is the time that a unit without HealthTimeout= has to make its sites answer. A program that migrates
-// data before it listens looks like a wrong address, so only time tells them apart.
-const siteStartLimit = 10 * time.Minute
-
 // siteReturnLimit is the time that a site gets to answer again after a failed release has gone back.
 const siteReturnLimit = 10 * time.Second
 
@@ -78,8 +74,9 @@ func (p *Plan) retryOrders(ctx context.Context, c *api.Client, o WaitOptions) {
 }
 
 // awaitSites waits until the cluster has seen the sites answer. It ends early if a unit fails meanwhile.
-func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Frontend, o WaitOptions, look lookFunc) error {
-	if len(sites) == 0 {
+func (p *Plan) awaitSites(ctx context.Context, c *api.Client, o WaitOptions, look lookFunc) error {
+	sites := p.sites()
+	if len(sites) == 0 || p.scales != nil {
 		return nil
 	}
 	limit := p.siteLimit(o)
@@ -103,7 +100,7 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 		if err := waiting.Sleep(ctx, min(100*time.Millisecond+time.Since(begin)/10, 2*time.Second)); err != nil {
 			return err
 		}
-		if err := p.wait(ctx, c, nil, WaitOptions{Timeout: o.Timeout}, look); err != nil { // it has reported its warnings before
+		if err := p.confirm(ctx, c, WaitOptions{Timeout: o.Timeout}, look); err != nil { // it has reported its warnings before
 			return err
 		}
 	}
@@ -143,7 +140,7 @@ func (p *Plan) siteLimit(o WaitOptions) (limit time.Duration) {
 	for _, change := range p.Changes {
 		if change.Verb == record.Start || change.Verb == record.Replace {
 			options, _, _ := unit.ParseOptions(change.Unit, p.units[change.Unit].File) // NewPlan has checked it
-			limit = max(limit, cmp.Or(options.HealthTimeout, siteStartLimit))
+			limit = max(limit, cmp.Or(options.HealthTimeout, trial.SiteStartLimit))
 		}
 	}
 	return cmp.Or(limit, max(o.Timeout, trial.WarmUp))

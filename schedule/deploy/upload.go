@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
@@ -191,6 +192,10 @@ func (u *uploader) put(ctx context.Context, name string, f localFile, desired re
 		}
 		f.File = c.version(name, f.File)
 	}
+	source := Unit{Entry: bundle.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}}
+	if err := previewAlone(ctx, u.api, source, desired); err != nil {
+		return err
+	}
 	if err := u.findData(ctx, name, f); err != nil {
 		return err
 	}
@@ -209,7 +214,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	}
 	local, err := u.read(ctx, ua)
 	if err == nil && !slices.Contains(u.replaceable, existing.DesiredState) { // a new default is no change of the file
-		local.File = withoutNewDefaults(local.File, local.original, stored)
+		local.File = proposal.WithoutNewDefaults(local.File, local.original, stored)
 	}
 	if existing.HiddenHash != "" && len(u.replaceable) == 0 { // the caller can compare only what it sees
 		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != completed.Original(stored).Hash() {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -27,8 +28,6 @@ type WaitOptions struct {
 	Grace time.Duration
 	// Report gets the progress. Default: no reports.
 	Report func(Event)
-
-	release record.Release // whose success answers for the units that the server cannot ask
 }
 
 // Event is a step of a deployment. One field is set.
@@ -57,11 +56,6 @@ func (o WaitOptions) report(e Event) {
 	if o.Report != nil {
 		o.Report(e)
 	}
-}
-
-func (o WaitOptions) hasSucceeded(s api.Status) bool {
-	present := s.Releases[o.release.Application]
-	return o.release.Number != 0 && present.Number >= o.release.Number && present.State == record.ReleaseSucceeded
 }
 
 func (o WaitOptions) graceOf(u record.Unit) time.Duration {
@@ -133,6 +127,39 @@ type goal struct {
 	exact   bool // the unit must have this file
 	grace   time.Duration
 	sources []bundle.Source
+	// isProven is true after the success of its release, which also answers for machines that the server cannot ask.
+	isProven bool
+}
+
+// goals returns the units that a plan waits for. A release that has succeeded has tried the new files.
+func (p *Plan) goals(o WaitOptions, isReleased bool) (all []goal) {
+	isUntried := map[string]bool{}
+	for _, c := range p.Changes {
+		isUntried[c.Unit] = c.Verb == record.Start && !(isReleased && (c.step.IsNewFile || p.Rollback != nil))
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.units)) {
+		u := p.units[name]
+		if u.DesiredState == record.Inactive || slices.Contains(p.runByHand, name) {
+			continue
+		}
+		g := goal{sources: u.Sources, isProven: isReleased, exact: !isReleased && p.scales == nil}
+		g.Unit, _ = record.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // NewPlan has checked it
+		if isUntried[name] {
+			g.grace = o.graceOf(g.Unit)
+		}
+		all = append(all, g)
+	}
+	return all
+}
+
+// confirm waits until the units of a plan work, and gives none of them a trial.
+func (p *Plan) confirm(ctx context.Context, c *api.Client, o WaitOptions, look lookFunc) error {
+	goals := p.goals(o, false)
+	for i := range goals {
+		goals[i].grace = 0
+		goals[i].exact = false
+	}
+	return wait(ctx, c, goals, o, look)
 }
 
 // lookFunc gets each status that a wait sees, with the units that have not passed their trial.
@@ -148,7 +175,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 	start := &trial.Start{Timeout: o.Timeout}
 	var status api.Status
 	var firstFailure time.Time
-	var obstacles []string
+	var obstacle string
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		status = s
 		var waiting []*UnitError
@@ -157,17 +184,16 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 				g.grace = 0
 			}
 			u := s.Units[g.Name]
-			if o.hasSucceeded(s) {
+			if g.isProven {
 				u.Verdicts = slices.DeleteFunc(slices.Clone(u.Verdicts), isOutdatedVerdict)
 			}
 			waiting = append(waiting, g.observe(start, u)...)
 		}
 		names := map[string]bool{}
-		obstacles = nil
 		for _, e := range waiting {
 			names[e.Unit] = true
-			obstacles = append(obstacles, e.Error())
 		}
+		obstacle = describeAll(waiting)
 		look(s, names)
 		if waiting != nil {
 			o.report(Event{Waiting: waiting})
@@ -178,7 +204,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		return waiting == nil || !firstFailure.IsZero() && time.Since(firstFailure) > trial.PlaceWait+time.Second
 	})
 	reportFinishing(goals, status, o)
-	errs := []error{errkind.WithLastCause(ctx, err, strings.Join(obstacles, "; "))}
+	errs := []error{errkind.WithLastCause(ctx, err, obstacle)}
 	var names record.Names
 	if !firstFailure.IsZero() {
 		names, _ = c.Names(ctx) // without them, the errors have short IDs
@@ -187,7 +213,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		errs = append(errs, &UnitError{Unit: f.Unit, Verdict: f.Verdict, After: f.After, machine: names.Of(f.Verdict.Machine)})
 	}
 	for _, g := range goals {
-		if verdicts := status.Units[g.Name].Verdicts; o.hasSucceeded(status) && slices.ContainsFunc(verdicts, isOutdatedVerdict) {
+		if verdicts := status.Units[g.Name].Verdicts; g.isProven && slices.ContainsFunc(verdicts, isOutdatedVerdict) {
 			o.report(Event{Warning: &Warning{File: g.Name, Text: "it has passed its trial, but this server does not reach its machine; see: strake status"}})
 		}
 		if why := status.Units[g.Name].NoStandby; why != "" {
@@ -204,6 +230,14 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		}
 	}
 	return errors.Join(errs...)
+}
+
+func describeAll(waiting []*UnitError) string {
+	var texts []string
+	for _, e := range waiting {
+		texts = append(texts, e.Error())
+	}
+	return strings.Join(texts, "; ")
 }
 
 // hasPassedRestart reports whether the engine has already watched each present run of the unit for long enough.
@@ -249,43 +283,54 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 	if len(names) == 0 {
 		return nil
 	}
-	var failed error
 	var slow *UnitError
-	begin := time.Now()
-	reported := map[string]string{}
 	var obstacle string
+	rollouts := rolloutReporter{report: o.report}
+	begin := time.Now()
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		look(s, nil)
-		ended := true
-		for _, r := range s.Rollouts { // a unit has none if it was destroyed, or replaced without a rollout
-			if !slices.Contains(names, r.Unit) {
-				continue
-			}
-			if r.Unfinished() {
-				ended = false
-				obstacle = fmt.Sprintf("the rollout of %s is %s: %s", r.Unit, r.State, cmp.Or(r.Message, describeUnit(s, r.Unit)))
-			}
-			state := fmt.Sprint(r.State, r.Message, len(r.Machines))
-			if reported[r.Unit] == state || strings.HasPrefix(reported[r.Unit], string(record.RolloutFailed)) {
-				continue
-			}
-			reported[r.Unit] = state
-			o.report(Event{Rollout: &r})
-			// One failed unit fails the rollouts of its whole group. Only its own rollout has a machine.
-			if r.State == record.RolloutFailed && (failed == nil || r.MachineID != "") {
-				failed = &RolloutError{r}
-			}
-		}
-		if !ended && time.Since(begin) >= o.Timeout {
+		// A unit has no rollout if it was destroyed, or replaced without one.
+		obstacle = rollouts.look(s, slices.DeleteFunc(slices.Clone(s.Rollouts), func(r api.Rollout) bool { return !slices.Contains(names, r.Unit) }))
+		if obstacle != "" && time.Since(begin) >= o.Timeout {
 			slow = findSlowStart(s, watched)
 		}
-		return ended || slow != nil
+		return obstacle == "" || slow != nil
 	})
 	err = errkind.WithLastCause(ctx, err, obstacle)
 	if slow != nil {
 		err = errors.Join(err, slow.withMachineName(ctx, c))
 	}
-	return errors.Join(err, failed)
+	return errors.Join(err, rollouts.failure)
+}
+
+// rolloutReporter reports each new state of some rollouts once.
+type rolloutReporter struct {
+	report   func(Event)
+	reported map[string]string // by unit
+	failure  error             // a *RolloutError, or nil
+}
+
+// look describes a rollout that has not ended, or returns "".
+func (rr *rolloutReporter) look(s api.Status, rollouts []api.Rollout) (obstacle string) {
+	if rr.reported == nil {
+		rr.reported = map[string]string{}
+	}
+	for _, r := range rollouts {
+		if r.Unfinished() {
+			obstacle = fmt.Sprintf("the rollout of %s is %s: %s", r.Unit, r.State, cmp.Or(r.Message, describeUnit(s, r.Unit)))
+		}
+		state := fmt.Sprint(r.State, r.Message, len(r.Machines))
+		if rr.reported[r.Unit] == state || strings.HasPrefix(rr.reported[r.Unit], string(record.RolloutFailed)) {
+			continue
+		}
+		rr.reported[r.Unit] = state
+		rr.report(Event{Rollout: &r})
+		// One failed unit fails the rollouts of its whole group. Only its own rollout has a machine.
+		if r.State == record.RolloutFailed && (rr.failure == nil || r.MachineID != "") {
+			rr.failure = &RolloutError{r}
+		}
+	}
+	return obstacle
 }
 
 // findSlowStart returns the first unit that has not become healthy with the file that it is meant to keep, or nil.

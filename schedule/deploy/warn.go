@@ -1,8 +1,6 @@
 package deploy
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -10,7 +8,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
@@ -99,66 +96,26 @@ func (p *Plan) warnAboutLosses(c cluster, units []record.Unit) {
 	}
 }
 
-func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []record.Unit) error {
-	if !slices.ContainsFunc(units, func(u record.Unit) bool { return len(u.Options.Secrets)+len(u.Profile.Secrets) > 0 }) {
-		return nil
-	}
-	secrets, err := client.Secrets(ctx)
-	if err != nil {
-		return fmt.Errorf("list secrets: %w", err)
-	}
+// warnAboutPlacement names the units that may belong together, but will not be placed together.
+func (p *Plan) warnAboutPlacement(units []record.Unit) {
+	c := p.before
+	isStoreOpen := slices.ContainsFunc(c.machines, func(m record.Machine) bool { return m.Facts[label.OpenStoreFact] != "" })
 	for _, u := range units {
-		for i, name := range slices.Concat(u.Options.Secrets, u.Profile.Secrets) {
-			text := fmt.Sprintf("secret %s does not exist: create it with fleetctl secret set %[1]s", name)
-			switch {
-			case u.DesiredState == record.Inactive || slices.ContainsFunc(secrets, func(s record.SecretUse) bool { return s.Name == name }):
-			case p.storesSecret(name):
-			case i < len(u.Options.Secrets):
-				err = errors.Join(err, p.units[u.Name].warn("Secrets", name, text).asError())
-			default:
-				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Secret", name, text+", unless Podman has it on all machines"))
-			}
+		if isStoreOpen && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
+			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
+				"and so control all machines: upgrade all machines, and apply again"))
 		}
 	}
-	return err
-}
-
-// checkPlacement warns about units that may belong together, but will not be placed together.
-func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster, units []record.Unit) error {
-	machines, err := client.Machines(ctx)
-	if err != nil {
-		return fmt.Errorf("list machines: %w", err)
-	}
-	var registered []record.Machine
-	for _, m := range machines {
-		stored := m.Stored()
-		registered = append(registered, stored)
-		for _, u := range units {
-			if m.Facts[label.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
-				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
-					"and so control all machines: upgrade all machines, and apply again"))
-			}
-		}
-	}
-	layout := layout.New(units, registered, nil)
-	for _, t := range layout.Ties {
-		isService := composefile.HasService(p.units[t.Unit].File)
-		if t.State == record.TieBroken && isService {
-			const text = "it cannot work without %s, but %s: remove that rule, or give their network driver: overlay"
-			return p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).asError()
-		}
-		if t.State != record.TieHolds {
-			p.Warnings = distinct.Append(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
-		}
-	}
+	units = withoutReplicas(units)
+	l := layout.New(units, c.machines, nil)
 	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.DesiredState == record.Inactive })
-	p.warnAboutPodman(units, registered)
-	p.warnAboutAppArmor(units, registered)
+	p.warnAboutPodman(units, c.machines)
+	p.warnAboutAppArmor(units, c.machines)
 	for i, u := range units {
 		if u.Global() || u.Profile.Untie != nil || unit.Name(u.Name).Suffix() == ".target" {
 			continue
 		}
-		group, isOnHost := layout.Group(u.Name), usesHostNetwork(u)
+		group, isOnHost := l.Group(u.Name), layout.UsesHostNetwork(u)
 		commands := strings.Join(u.File.Values("Service", "ExecStart"), " ")
 		for j, other := range units {
 			key, value := "", other.Profile.Service
@@ -175,7 +132,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 				key = "After"
 			case slices.ContainsFunc(other.Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && mentions(commands, v.Name) }):
 				key, value = "ExecStart", ""
-			case isOnHost && j < i && usesHostNetwork(other) && unit.Name(u.Name).Prefix() != unit.Name(other.Name).Prefix():
+			case isOnHost && j < i && layout.UsesHostNetwork(other) && unit.Name(u.Name).Prefix() != unit.Name(other.Name).Prefix():
 				key, value, isOnHost = "Network", "host", false
 			}
 			if key != "" {
@@ -184,11 +141,12 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 			}
 		}
 	}
-	return nil
 }
 
-func usesHostNetwork(u record.Unit) bool {
-	return u.File.Value(unit.Name(u.Name).QuadletSection(), "Network") == "host"
+// withoutReplicas leaves out the further replicas of Compose services. They have the same lines as the first one, and a
+// comparison of all pairs would take the square of their number.
+func withoutReplicas(units []record.Unit) []record.Unit {
+	return slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.File.Value(composefile.Section, "Replica") != "" })
 }
 
 // mayBeRoot reports whether the files give a container neither another user nor a namespace. Its image may.

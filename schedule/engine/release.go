@@ -22,8 +22,8 @@ import (
 // until the leader finds one that is under way.
 //
 //	pending ─▶ restoring ─▶ clearing ─▶ sending ─▶ rolling ─▶ starting ─▶ pruning ─▶ succeeded
-//	               │                       │          │           │
-//	               └───────────────────────┴──────────┴───────────┴─▶ failed, and a release that goes back
+//	               │                       │          │           │          │
+//	               └───────────────────────┴──────────┴───────────┴──────────┴─▶ failed, and a release that goes back
 //
 // The history has the stage, and each stage is safe to repeat. So a new leader continues a release. Only the
 // trial of new units starts again.
@@ -191,16 +191,22 @@ func (r *releases) work(ctx context.Context, run *releaseRun) (failures []record
 	case record.ReleasePending:
 	case record.ReleaseRestoring:
 		isDone, failures, err = r.restore(ctx, run)
-	case record.ReleaseClearing, record.ReleasePruning:
+	case record.ReleaseClearing:
 		isDone, err = r.remove(ctx, run, release.In(stage, run.entry.Work.Steps))
 	case record.ReleaseSending:
 		err = r.send(ctx, run)
 	case record.ReleaseRolling:
-		if isDone, failures = r.judgeRollouts(run); isDone {
+		if isDone, failures = r.judgeRollouts(run, release.In(record.ReleaseSending, run.entry.Work.Steps)); isDone {
 			err = r.sendLate(ctx, run)
 		}
 	case record.ReleaseStarting:
-		isDone, failures = r.judgeStarts(ctx, run)
+		if isDone, failures = r.judgeStarts(ctx, run); isDone && failures == nil {
+			isDone, failures, err = r.passFrontends(ctx, run)
+		}
+	case record.ReleasePruning:
+		if isDone, failures = r.judgePasses(run); isDone {
+			isDone, err = r.remove(ctx, run, slices.DeleteFunc(release.In(stage, run.entry.Work.Steps), yields))
+		}
 	}
 	if isDone && failures == nil && err == nil {
 		run.nextStage()
@@ -230,7 +236,7 @@ func (run *releaseRun) nextStage() {
 	case record.ReleaseRolling:
 		e.State = record.ReleaseStarting
 	case record.ReleaseStarting:
-		if e.State = record.ReleaseSucceeded; has(record.ReleasePruning) {
+		if e.State = record.ReleaseSucceeded; has(record.ReleasePruning) || e.Work.Hosts != nil {
 			e.State = record.ReleasePruning
 		}
 	case record.ReleasePruning:

@@ -154,11 +154,11 @@ func (r *releases) take(ctx context.Context, run *releaseRun, s release.Step) er
 }
 
 // judgeRollouts reports whether the rollouts of a release have ended well, or why not.
-func (r *releases) judgeRollouts(run *releaseRun) (isDone bool, failures []record.ReleaseFailure) {
+func (r *releases) judgeRollouts(run *releaseRun, steps []release.Step) (isDone bool, failures []record.ReleaseFailure) {
 	isDone = true
 	var followers []record.ReleaseFailure
 	failedAt := map[string]time.Time{}
-	for _, s := range run.entry.Work.Steps {
+	for _, s := range steps {
 		u, _ := r.cache.Unit(s.Unit)
 		if s.Verb != record.Replace || u.Rollout == nil {
 			continue

@@ -504,7 +504,7 @@ func (r *rollouts) sitesOf(units []record.Unit) []record.Service {
 	}
 	return slices.DeleteFunc(r.cache.Services(), func(s record.Service) bool {
 		isTheirs := slices.ContainsFunc(units, func(u record.Unit) bool { return record.SiteOwner(u.Name) == s.Owner })
-		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == ""
+		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == "" && !s.Stopped
 		return !isTheirs || !isProxied
 	})
 }

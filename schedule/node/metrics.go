@@ -48,7 +48,7 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 		collectAges(l, gauge)
 	}
 	for _, service := range s.Services {
-		if service.Host == "" || service.Conflict != "" { // the other owner has the name
+		if service.Host == "" || service.Conflict != "" || service.Stopped { // after a conflict, the other owner has the name
 			continue
 		}
 		value := 0.0

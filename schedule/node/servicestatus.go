@@ -111,6 +111,9 @@ func (s Status) ServiceRows() (all []page.Service) {
 				row.Certificate = fmt.Sprintf("until %s, by %s", c.Expires.Local().Format(time.DateOnly), c.Issuer)
 			}
 		}
+		if service.Stopped && row.Backends == nil {
+			row.Backends = []string{"stopped"}
+		}
 		row.OK = row.OK && row.Backends != nil
 		all = append(all, row)
 	}

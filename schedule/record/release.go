@@ -56,9 +56,10 @@ const (
 	ByScale    ReleaseCause = "scale"
 	BySecret   ReleaseCause = "secret"
 	ByDestroy  ReleaseCause = "destroy"
-	ByUpdate   ReleaseCause = "update"   // AutoUpdate= has found a new image
-	ByRollback ReleaseCause = "rollback" // a user has taken the application back
-	ByFailure  ReleaseCause = "failure"  // the release before has failed
+	ByUpdate   ReleaseCause = "update"    // AutoUpdate= has found a new image
+	ByTakeOver ReleaseCause = "take-over" // another application has taken a site
+	ByRollback ReleaseCause = "rollback"  // a user has taken the application back
+	ByFailure  ReleaseCause = "failure"   // the release before has failed
 	// ByObservation records what already runs: after an upgrade of the cluster, or after a change of single units.
 	ByObservation ReleaseCause = "observed"
 )
@@ -77,7 +78,7 @@ const (
 	ReleaseSending   ReleaseState = "sending"   // the secrets and units get their changes, which take effect together
 	ReleaseRolling   ReleaseState = "rolling"   // the running units get their new files
 	ReleaseStarting  ReleaseState = "starting"  // the new units are on trial
-	ReleasePruning   ReleaseState = "pruning"   // the surplus units stop
+	ReleasePruning   ReleaseState = "pruning"   // sites pass to their new units, and the surplus units stop
 
 	ReleaseSucceeded ReleaseState = "succeeded"
 	ReleaseFailed    ReleaseState = "failed"

@@ -38,6 +38,8 @@ type Service struct {
 	Inner bool `json:"inner,omitempty"`
 	// Redirect is the name to which the proxy sends the clients of a Host, or "".
 	Redirect string `json:"redirect,omitempty"`
+	// Stopped is true for a site whose units a user has stopped. It keeps its certificate, and answers with 503.
+	Stopped bool `json:"stopped,omitempty"`
 	// Conflict tells why the cluster does not serve the frontend, or is "".
 	Conflict string `json:"conflict,omitempty"`
 }

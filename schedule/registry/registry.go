@@ -120,24 +120,40 @@ const (
 const Working = record.Working
 
 // CreateUnit stores a new unit. The desired state of a template must be Inactive. If the name is taken, CreateUnit
-// fails with ErrUnitExists.
+// fails with ErrUnitExists. As in each write of a file, the file gets the safe defaults, and must not want a port or a
+// site of another unit.
 func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+	f, err := r.records().Admit(ctx, name, f, desired, "")
+	if err != nil {
+		return err
+	}
 	return r.records().CreateUnit(ctx, name, f, desired)
 }
 
 // ReplaceUnit changes the file and the desired state of a unit, without a rollout. The unit stays on its machine.
 func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+	f, err := r.records().Admit(ctx, name, f, desired, "")
+	if err != nil {
+		return err
+	}
 	return r.records().ReplaceUnit(ctx, name, f, desired)
 }
 
 // RollOut asks the engine to replace the file of a launched unit, and to restore the old file if the new one fails.
 // The request supersedes an unfinished rollout of the unit.
 func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error {
+	f, err := r.records().Admit(ctx, name, f, record.Launched, "")
+	if err != nil {
+		return err
+	}
 	return r.records().RollOut(ctx, name, f)
 }
 
 // SetDesiredState changes the desired state of a unit.
 func (r *Registry) SetDesiredState(ctx context.Context, name string, desired State) error {
+	if _, err := r.records().Admit(ctx, name, nil, desired, ""); err != nil {
+		return err
+	}
 	return r.records().SetDesiredState(ctx, name, desired)
 }
 

@@ -3,7 +3,9 @@ package fleetctl
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -17,9 +19,10 @@ import (
 type folderFlags struct {
 	emptyFlag
 	Prune     bool     `help:"Destroy the units of this application that the directory lacks."`
+	Only      []string `placeholder:"SERVICE" help:"Change only these services, and those that they depend on."`
 	Pull      bool     `help:"Roll out the latest images, and build with the latest bases."`
 	Name      string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
-	TakeOver  bool     `help:"Replace units of other applications, and use their data and secrets."`
+	TakeOver  bool     `help:"Take units, sites, secrets and unused data from other applications."`
 	Overwrite bool     `help:"Replace files that a container has made or changed."`
 	Owner     string   `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
 	Compose   *bool    `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
@@ -32,7 +35,7 @@ type folderFlags struct {
 }
 
 func (c *folderFlags) invocation() *compose.Invocation {
-	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env, EnvFile: c.EnvFile, Services: c.services}
+	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env, EnvFile: c.EnvFile, Services: slices.Concat(c.services, c.Only)}
 }
 
 // Validate is called by kong.
@@ -45,6 +48,11 @@ func (c *folderFlags) Validate() error {
 	}
 	if c.Dir == "" {
 		return nil
+	}
+	isService := !strings.ContainsAny(c.Dir, `/\.~`) && isInProject() // as in "docker compose up db"
+	if _, err := os.Stat(c.Dir); errors.Is(err, fs.ErrNotExist) && isService {
+		c.Only = append(c.Only, c.Dir)
+		c.Dir = "."
 	}
 	c.Dir = kong.ExpandPath(c.Dir)
 	_, err := os.Stat(c.Dir)
@@ -89,7 +97,7 @@ func (c *folderFlags) plan(ctx context.Context, a *app, failure string) (*deploy
 	}
 	plan, err := deploy.NewPlan(ctx, a.api, folder, deploy.PlanOptions{
 		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner, StartEmpty: c.StartEmpty,
-		Overwrite: c.Overwrite,
+		Overwrite: c.Overwrite, Only: c.Only,
 	})
 	return plan, a.failEach(ctx, failure, err)
 }

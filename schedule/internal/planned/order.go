@@ -12,7 +12,7 @@ import (
 // This file decides whether a new file needs a restart, and whether it may start before the old one stops.
 
 // routingKeys are the options of [X-Fleet] that concern only the way of the clients to a unit.
-var routingKeys = []string{"Host", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder"}
+var routingKeys = []string{"Host", "LostHost", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder"}
 
 // OnlyReroutes reports whether a running unit can take another file without a restart.
 func OnlyReroutes(name string, old, next *unit.File) bool {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
@@ -162,13 +163,17 @@ func (d *draft) checkSeen(seen int) error {
 
 // Commit stores a release, and returns it. The engine then carries it out. If the release that is under way has
 // that content already, Commit returns this one. It fails with record.ErrStaleRelease, or with an [*InvalidError].
-func (r *Registry) Commit(ctx context.Context, q release.Request) (record.Release, error) {
+func (r *Registry) Commit(ctx context.Context, q release.Request) (committed record.Release, err error) {
 	hasClaimed := false
-	return r.change(ctx, q.Application, func(d *draft) error {
+	add := func(ctx context.Context, d *draft) error {
 		if err := d.checkSeen(q.Seen); err != nil {
 			return err
 		}
-		units, err := r.nextUnits(ctx, d, q)
+		admitted, err := r.admitRequest(ctx, d, q)
+		if err != nil {
+			return err
+		}
+		units, err := r.nextUnits(ctx, d, admitted.Put, q.Remove)
 		if err != nil {
 			return err
 		}
@@ -176,12 +181,7 @@ func (r *Registry) Commit(ctx context.Context, q release.Request) (record.Releas
 		if err != nil {
 			return err
 		}
-		for name, value := range q.Secrets {
-			if err := r.checkSecret(name, value); err != nil {
-				return err
-			}
-			values[name] = value
-		}
+		maps.Copy(values, q.Secrets)
 		if !hasClaimed {
 			if hasClaimed, err = r.claim(ctx, d, q); err != nil {
 				return err
@@ -202,15 +202,55 @@ func (r *Registry) Commit(ctx context.Context, q release.Request) (record.Releas
 			Remove:     content.Lacks(d.running, d.content),
 			StartAgain: q.StartAgain,
 			Secrets:    slices.Sorted(maps.Keys(q.Secrets)),
+			Hosts:      admitted.Hosts,
 			Grace:      q.Grace,
 		}
 		d.add(e, content, values)
 		return nil
+	}
+	err = r.exclusively(ctx, func(ctx context.Context) error {
+		committed, err = r.change(ctx, q.Application, func(d *draft) error { return add(ctx, d) })
+		return err
 	})
+	return committed, err
 }
 
-// nextUnits returns the units of a requested release. It checks and stores their new files.
-func (r *Registry) nextUnits(ctx context.Context, d *draft, q release.Request) ([]record.Unit, error) {
+// admitRequest judges a request. It writes nothing.
+func (r *Registry) admitRequest(ctx context.Context, d *draft, q release.Request) (none proposal.Admitted, _ error) {
+	c, err := r.readCluster(ctx)
+	if err != nil {
+		return none, err
+	}
+	p := proposal.Proposal{Application: q.Application, Continues: q.Continues, TakeOver: q.TakeOver, Put: slices.Clone(q.Put)}
+	if err := r.addFiles(ctx, p.Put); err != nil {
+		return none, err
+	}
+	for i, u := range p.Put {
+		u.Application = q.Application
+		if p.Put[i], err = checkPut(u, c.Units[u.Name]); err != nil {
+			return none, err
+		}
+	}
+	p.Remove = slices.DeleteFunc(slices.Clone(q.Remove), func(name string) bool { // the engine destroys no others
+		return c.Units[name].Application != q.Application && d.content.Member(name).Name == ""
+	})
+	for _, name := range slices.Sorted(maps.Keys(q.Secrets)) {
+		if err := r.checkSecret(name, q.Secrets[name]); err != nil {
+			return none, err
+		}
+		compared, err := r.CompareSecret(ctx, name, q.Secrets[name])
+		if err != nil {
+			return none, err
+		}
+		if !compared.IsStored {
+			p.Secrets = append(p.Secrets, name)
+		}
+	}
+	return admit(c, p)
+}
+
+// nextUnits returns the units of a requested release, and stores their new files.
+func (r *Registry) nextUnits(ctx context.Context, d *draft, put []record.Unit, remove []string) ([]record.Unit, error) {
 	base, err := r.withFiles(ctx, release.MembersOf(d.cluster, d.Application), transition.NextFile)
 	if err == nil && d.Present().IsUnderWay() {
 		base, err = r.UnitsOf(ctx, d.Application, d.content)
@@ -218,30 +258,21 @@ func (r *Registry) nextUnits(ctx context.Context, d *draft, q release.Request) (
 	if err != nil {
 		return nil, err
 	}
-	put := slices.Clone(q.Put)
-	if err := r.addFiles(ctx, put); err != nil {
-		return nil, err
-	}
 	units, cluster := release.ByName(base), release.ByName(d.cluster)
-	for _, name := range q.Remove {
+	for _, name := range remove {
 		delete(units, name)
 	}
 	written := map[unit.Hash]bool{}
 	for _, u := range put {
-		if u, err = checkPut(u, cluster[u.Name]); err != nil {
-			return nil, err
-		}
+		u.OwnApplication = cmp.Or(u.OwnApplication, cluster[u.Name].OwnApplication)
 		units[u.Name] = u
 		if u.Hash == cluster[u.Name].Hash || written[u.Hash] {
 			continue
 		}
 		written[u.Hash] = true
-		if err := errors.Join(r.checkLevel(ctx, u.File), r.storeFile(ctx, u.Name, u.File)); err != nil {
+		if err := r.storeFile(ctx, u.Name, u.File); err != nil {
 			return nil, err
 		}
-	}
-	if len(units) > record.MaxReleaseUnits {
-		return nil, invalid.Errorf("the application would have %d units, and the limit is %d", len(units), record.MaxReleaseUnits)
 	}
 	return slices.Collect(maps.Values(units)), nil
 }
@@ -251,7 +282,6 @@ func checkPut(u, old record.Unit) (record.Unit, error) {
 	if err := checkDesiredState(u.Name, u.DesiredState); err != nil {
 		return u, err
 	}
-	u.OwnApplication = cmp.Or(u.OwnApplication, old.OwnApplication)
 	u, err := u.WithFile(u.File)
 	switch {
 	case u.Hash == old.Hash:

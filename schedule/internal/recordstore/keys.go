@@ -52,6 +52,7 @@ import (
 //	<root>/loaded-images/<hash of name>   see LoadedImage
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/applications/<hash of name>    see release.History
+//	<root>/lease/commit                   see Registry.exclusively; has a TTL
 //	<root>/releases/<ID>                  see release.Content
 //	<root>/secret-versions/<ID>-<name>    encrypted value of a secret in a release
 //	<root>/traces/<hash of name>          see remains.Traces

@@ -7,7 +7,6 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 )
 
 // Leveler knows the level of a cluster, see [kv.MaxLevel]. A trust.Identity is one.
@@ -34,11 +33,7 @@ func (r *Registry) Level(ctx context.Context) (int, error) {
 	return level, nil
 }
 
-// checkLevel returns an [*InvalidError] if some machines would ignore an option of the file.
-func (r *Registry) checkLevel(ctx context.Context, f *unit.File) error {
-	return r.checkLevelWith(ctx, func(level int) error { return unit.CheckLevel(f, level) })
-}
-
+// checkLevelWith returns an [*InvalidError] if the check refuses the level of the cluster.
 func (r *Registry) checkLevelWith(ctx context.Context, check func(level int) error) error {
 	if check(0) == nil {
 		return nil

@@ -69,7 +69,7 @@ func TestAnOwnImageNeedsAValidID(t *testing.T) {
 		defer store.Close()
 		f, err := unit.Parse([]byte("[Container]\nImage=app\n[X-Images]\nOwn=" + c.line + "\n"))
 		if err == nil {
-			err = recordstore.New(store, recordstore.Config{}).CreateUnit(t.Context(), "app.container", f, record.Inactive)
+			_, err = recordstore.New(store, recordstore.Config{}).Admit(t.Context(), "app.container", f, record.Inactive, "")
 		}
 		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("Own=%s: got %v, want %s", c.line, err, c.want)

@@ -174,6 +174,19 @@ func keptBy(failed release.Entry) []string {
 // RollBack commits the release that a user asks for, or only plans it. It fails with record.ErrStaleRelease,
 // record.ErrDowngrade, or an [*InvalidError]. The check may be nil.
 func (r *Registry) RollBack(ctx context.Context, q record.Rollback, author string, check ImageCheck) (plan record.RollbackPlan, err error) {
+	preview := q
+	preview.DryRun = true
+	if plan, err = r.rollBack(ctx, preview, author, check); err != nil || q.DryRun { // the check may pull, which must hold up no other application
+		return plan, err
+	}
+	err = r.exclusively(ctx, func(ctx context.Context) error {
+		plan, err = r.rollBack(ctx, q, author, nil)
+		return err
+	})
+	return plan, err
+}
+
+func (r *Registry) rollBack(ctx context.Context, q record.Rollback, author string, check ImageCheck) (plan record.RollbackPlan, err error) {
 	_, err = r.change(ctx, q.Application, func(d *draft) (err error) {
 		var w *wayBack
 		if plan, w, err = r.planRollback(ctx, d, q, author); err != nil {
@@ -226,6 +239,9 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 		return plan, nil, err
 	}
 	e = d.Present()
+	if err := r.admitWayBack(ctx, d.Application, units, e.Work.Remove); err != nil {
+		return plan, nil, err
+	}
 	before, after := release.ByName(d.cluster), release.ByName(units)
 	for _, s := range release.Steps(d.cluster, units, e) {
 		step := record.Step{Verb: s.Verb, Unit: s.Unit}
@@ -248,14 +264,9 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 	return plan, w, nil
 }
 
-// check refuses a rollback that would take a unit from another application, or keep an unknown one.
+// check refuses a rollback that would keep an unknown unit, or a file without its data.
 func (w *wayBack) check(q record.Rollback) error {
 	cluster := release.ByName(w.cluster)
-	for _, v := range w.target {
-		if u, exists := cluster[v.Name]; exists && u.Application != w.Application {
-			return invalid.Errorf("%s no longer belongs to %s: destroy it first, or apply a folder", v.Name, w.Application)
-		}
-	}
 	for _, name := range q.Keep {
 		if !release.IsMember(cluster[name], w.Application) {
 			return invalid.Errorf("%s has no unit %s", w.Application, name)

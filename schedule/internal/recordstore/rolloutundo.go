@@ -98,6 +98,10 @@ func (r *Registry) rollOutPrevious(ctx context.Context, u record.Unit) (err erro
 	if err != nil {
 		return about("unit "+u.Name, err)
 	}
+	previous, _ := u.WithFile(f) // see addFiles
+	if err := r.admitWayBack(ctx, u.Application, []record.Unit{previous}, nil); err != nil {
+		return err
+	}
 	return r.rollOutAfter(ctx, u.Name, f, true, last.New)
 }
 

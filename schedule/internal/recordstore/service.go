@@ -1,12 +1,10 @@
 package recordstore
 
 import (
-	"context"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 )
 
 // Endpoints returns the copies that clients should use now. The cache needs Scope.States.
@@ -36,25 +34,9 @@ func (c *Cache) Endpoints() (all []layout.Endpoint) {
 	})
 }
 
-// Services returns the frontends of the units that are launched or still stopping, sorted. The cache needs Scope.States.
+// Services returns the frontends of the units, sorted. The cache needs Scope.States.
 func (c *Cache) Services() []record.Service {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return layout.Services(c.allUnits(func(string, error) {}), c.machines, c.states)
-}
-
-// checkServices is CheckServices with the content of the registry. It returns an [*InvalidError].
-func (r *Registry) checkServices(ctx context.Context, name string, f *unit.File) error {
-	o, _, _ := unit.ParseOptions(name, f) // the caller has checked the file
-	if o.Routes == nil && layout.CheckAllowFrom(name, f) == nil {
-		return nil
-	}
-	c, err := r.snapshot(ctx)
-	if err != nil {
-		return err
-	}
-	if err := layout.CheckServices(name, f, c.Units(), c.Machines()); err != nil {
-		return &record.InvalidError{Err: err}
-	}
-	return nil
 }

@@ -59,7 +59,7 @@ func TestOnlyAStoredUnitMayHaveAnInvalidAllowFrom(t *testing.T) {
 	} {
 		ctx, store, f := t.Context(), openStore(t), fleetFile(t, options)
 		r := recordstore.New(store, recordstore.Config{})
-		err := r.CreateUnit(ctx, "new.service", f, record.Launched)
+		_, err := r.Admit(ctx, "new.service", f, record.Launched, "")
 		if _, ok := errors.AsType[*record.InvalidError](err); !ok || !strings.Contains(err.Error(), want) {
 			t.Errorf("a new unit with %q: got %v, want %s", options, err, want)
 		}

@@ -39,7 +39,7 @@ func decodeUnitObject(value string) (unitObject, error) {
 	return o, nil
 }
 
-// CreateUnit stores a new unit. If the name, the file or the state is invalid, it fails
+// CreateUnit stores a new unit; a file from a user needs [Registry.Admit] first. If the name, the file or the state is invalid, it fails
 // with an [*InvalidError]. The desired state of a template must be Inactive. If the name
 // is taken, it fails with ErrUnitExists.
 func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired record.State) error {
@@ -118,12 +118,6 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 		return "", err
 	}
 	if object, err = objectOf(name, f, true, true, p.After(unit.Links{}, p.ProfileOf(name, f).Links)); err != nil {
-		return "", err
-	}
-	if err := r.checkLevel(ctx, f); err != nil {
-		return "", err
-	}
-	if err := r.checkServices(ctx, name, f); err != nil {
 		return "", err
 	}
 	return object, r.storeFile(ctx, name, f)

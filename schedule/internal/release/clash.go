@@ -7,12 +7,11 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// isInTheWay reports whether the change of a unit takes over a name, a frontend, a port or the data of a pruned one.
+// isInTheWay reports whether the change of a unit takes over a name, a port or the data of a pruned one.
 func isInTheWay(pruned, old, next record.Unit) bool {
 	takes := func(u record.Unit) bool {
 		isBound := len(u.Profile.Volumes)+len(u.Profile.Shares) > 0 // else another machine may have the port free
 		return overlap(pruned.Profile.Names, u.Profile.Names) ||
-			SharesFrontend(pruned, u) ||
 			isBound && overlap(pruned.Options.Ports, u.Options.Ports) ||
 			overlap(WrittenData(pruned), WrittenData(u))
 	}
@@ -31,6 +30,20 @@ func SharesFrontend(a, b record.Unit) bool {
 	return slices.ContainsFunc(a.Options.Routes, func(r unit.Route) bool {
 		return slices.ContainsFunc(b.Options.Routes, func(s unit.Route) bool { return s.Frontend == r.Frontend })
 	})
+}
+
+// Takes returns the frontends that a unit gets with its next file, and that one of some other units has.
+func Takes(old, next record.Unit, others []record.Unit) (taken []unit.Frontend) {
+	for _, r := range next.Options.Routes {
+		has := func(u record.Unit) bool {
+			return slices.ContainsFunc(u.Options.Routes, func(s unit.Route) bool { return s.Frontend == r.Frontend })
+		}
+		isOfOther := slices.ContainsFunc(others, func(u record.Unit) bool { return record.SiteOwner(u.Name) != record.SiteOwner(next.Name) && has(u) })
+		if !has(old) && isOfOther {
+			taken = append(taken, r.Frontend)
+		}
+	}
+	return taken
 }
 
 // WrittenData returns the names of the volumes that a unit writes, also of those that do not bind it.

@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/unit"
 )
 
 // kept is the number of releases that stay in any case.
@@ -44,6 +46,8 @@ type Work struct {
 	StartAgain []string `json:"startAgain,omitempty"`
 	// Secrets names the secrets to write. It includes those of an overtaken release.
 	Secrets []string `json:"secrets,omitempty"`
+	// Hosts are the sites to take from other applications. They include those of an overtaken release.
+	Hosts []unit.Frontend `json:"hosts,omitempty"`
 	// Restores bring back data.
 	Restores []record.Recovery `json:"restores,omitempty"`
 	// Grace replaces the HealthGrace of new units.
@@ -106,6 +110,7 @@ func (h History) With(e Entry, before, content Content) History {
 			e.Base = last.Number
 		}
 		e.Work.Secrets = slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.Work.Secrets, last.Work.Secrets))))
+		e.Work.Hosts = distinct.Append(e.Work.Hosts, last.Work.Hosts...)
 		last.State = record.ReleaseOvertaken
 		h = h.WithPresent(last)
 	}

@@ -22,4 +22,7 @@ type Request struct {
 	Grace              time.Duration
 	// Secrets has new values by name.
 	Secrets map[string][]byte
+	// Continues and TakeOver are as in proposal.Proposal.
+	Continues []record.ApplicationName
+	TakeOver  bool
 }

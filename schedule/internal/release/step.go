@@ -24,6 +24,10 @@ type Step struct {
 	// the rollouts.
 	IsEarly bool `json:"early,omitempty"`
 	IsLate  bool `json:"late,omitempty"`
+	// Takes has the frontends that the unit gets from another one. Yields is true for the rollout of that other unit,
+	// which goes on serving until the new owner has passed its trial.
+	Takes  []unit.Frontend `json:"takes,omitempty"`
+	Yields bool            `json:"yields,omitempty"`
 }
 
 // Stage returns the stage of a release that takes the step.
@@ -31,7 +35,7 @@ func (s Step) Stage() record.ReleaseState {
 	switch {
 	case s.IsEarly:
 		return record.ReleaseClearing
-	case s.Verb == record.Destroy:
+	case s.Verb == record.Destroy, s.Yields:
 		return record.ReleasePruning
 	case s.IsLate:
 		return record.ReleaseStarting
@@ -109,7 +113,7 @@ func Order(steps []Step, before, after map[string]record.Unit) []Step {
 			replacedTemplates[unit.Name(s.Unit).Template()] = true
 		}
 	}
-	steps = slices.Clone(steps)
+	steps = markPasses(steps, before, after)
 	for i, s := range steps {
 		name := unit.Name(s.Unit)
 		switch s.Verb {
@@ -130,6 +134,33 @@ func Order(steps []Step, before, after map[string]record.Unit) []Step {
 	verbs := []record.Verb{record.Submit, record.Load, record.Start, record.Replace, record.Restart, record.Destroy}
 	rank := func(s Step) int { return slices.Index(stages, s.Stage())*len(verbs) + slices.Index(verbs, s.Verb) }
 	slices.SortStableFunc(steps, func(a, b Step) int { return rank(a) - rank(b) })
+	return steps
+}
+
+// markPasses returns the steps with Takes and Yields. A unit that does both cannot wait for itself, so it does not yield.
+func markPasses(steps []Step, before, after map[string]record.Unit) []Step {
+	steps = slices.Clone(steps)
+	served := map[string]record.Unit{} // one unit of each service
+	for _, u := range before {
+		if u.Options.Routes != nil && u.DesiredState == record.Launched {
+			served[record.SiteOwner(u.Name)] = u
+		}
+	}
+	owners := slices.Collect(maps.Values(served))
+	isTaken := map[unit.Frontend]bool{}
+	for i, s := range steps {
+		if s.Verb != record.Start && s.Verb != record.Replace {
+			continue
+		}
+		steps[i].Takes = Takes(before[s.Unit], after[s.Unit], owners)
+		for _, f := range steps[i].Takes {
+			isTaken[f] = true
+		}
+	}
+	for i, s := range steps {
+		loses := slices.ContainsFunc(before[s.Unit].Options.Routes, func(r unit.Route) bool { return isTaken[r.Frontend] })
+		steps[i].Yields = s.Verb == record.Replace && loses && s.Takes == nil
+	}
 	return steps
 }
 

@@ -109,7 +109,7 @@ func (h *Holds) Update(now time.Time, self string, services []record.Service, c 
 	next := map[unit.Frontend]site{}
 	v := &view{Cluster: c, now: now, hasStore: hasStore}
 	for _, service := range services {
-		if service.Host == "" || service.Redirect != "" {
+		if service.Host == "" || service.Redirect != "" || service.Stopped {
 			continue
 		}
 		last, wasUp := h.sites[service.Frontend]

@@ -13,6 +13,10 @@ import (
 // PlaceWait is the time for which a unit may be without a machine: room may be about to become free.
 const PlaceWait = 5 * time.Second
 
+// SiteStartLimit is the time that a unit without HealthTimeout= has to make its sites answer. A program that migrates
+// data before it listens looks like a wrong address, so only time tells them apart.
+const SiteStartLimit = 10 * time.Minute
+
 // Start watches units that start without a rollout, each on all its machines. The zero value is valid.
 type Start struct {
 	// Timeout is as in deploy.WaitOptions.

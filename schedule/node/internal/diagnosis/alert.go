@@ -20,7 +20,7 @@ func (s Status) alertWarnings() []record.Finding {
 	if s.Alerts != nil {
 		hasReceiver = s.Alerts.HasReceiver()
 	}
-	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" })
+	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" && !service.Stopped })
 	hasData := slices.ContainsFunc(s.Volumes, func(v record.Volume) bool { return !v.Forgotten })
 	canSet := s.Level.Current >= level.SafeDefaults && !s.IsDrill()
 	needsReceiver := hasSite || hasData

@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
@@ -60,19 +61,23 @@ func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 		service := &s.Services[i]
 		service.isHeld = s.isHeld(service.Service)
 		switch {
+		case service.Conflict != "" && s.isPassing(service.Frontend):
+			service.Certificate = nil
 		case service.Conflict != "":
 			service.fail(code.ServiceConflict, fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
 			service.Certificate = nil
 		case s.IsDrill(): // it holds no address, and orders no certificate
+		case service.Stopped: // a user has asked for the 503, and the certificate matters again with the start
 		case service.Host != "":
 			s.judgeHost(service, now)
 		case service.Addr.IsValid():
 			s.judgeAddress(service)
 		}
-		if service.Conflict == "" {
+		isServed := service.Conflict == "" && !service.Stopped
+		if isServed {
 			s.judgeTraffic(service)
 		}
-		if service.Conflict == "" && service.Host != "" && s.https() != nil {
+		if isServed && service.Host != "" && s.https() != nil {
 			s.judgeSite(service, now)
 			s.judgeWays(service, faults)
 		}
@@ -95,6 +100,15 @@ func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 		}
 	}
 	return slices.Concat(all, s.leaseWarnings(), solewriter.Findings(s.Fleet.Units))
+}
+
+// isPassing reports whether a release under way may be passing a frontend to another unit.
+func (s Status) isPassing(f unit.Frontend) bool {
+	return slices.ContainsFunc(s.Fleet.Releases, func(r record.Release) bool {
+		return r.IsUnderWay() && slices.ContainsFunc(s.Fleet.Units, func(u record.UnitSummary) bool {
+			return u.Application == r.Application && layout.HasFrontend(u.Unit, f)
+		})
+	})
 }
 
 func (s *ServiceStatus) fail(kind record.FindingCode, text, advice string) {

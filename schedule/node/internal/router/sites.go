@@ -40,6 +40,7 @@ func (r *Router) siteTargets(context.Context) (t sitecheck.Targets) {
 	held := r.held()
 	for _, s := range table.Services {
 		switch {
+		case s.Stopped:
 		case s.Host != "":
 			t.Sites = append(t.Sites, s.Frontend)
 		case !isOfProxy(s) || s.Port != httpsPort:
