@@ -207,6 +207,28 @@ func TestAPortIsMarkedOnlyWhileItsMachineKeepsItPrivate(t *testing.T) {
 	p.want(ports, 0, `private:5432->5432/tcp, 0.0.0.0:9187->9187/tcp\n`)
 }
 
+func TestAFailedJobShowsUntilItsNextRun(t *testing.T) {
+	p := deployProject(t)
+	const state = "ps --no-legend --fields=state,reason nightly"
+	p.runner.FailIf(func(u unit.Unit) bool { return u.Name == "prod-nightly.container" })
+	p.want("start nightly", 1, ".*has failed.*")
+	p.want("unload nightly", 0, ".*") // systemd forgets the failure, as in a move or a reboot
+	p.want("start prod", 0, ".*")
+	p.want(state, 0, `failing\s+has failed \(exit-code\)\n`)
+	p.want("status", 1, `.*\nprod-nightly.container\s+nightly\s+failing.*Code: job-failed\n.*`)
+
+	elsewhere := p
+	elsewhere.dir = t.TempDir()
+	elsewhere.want("status", 0, `.*Code: job-failed\n.*`) // as in fleet 1.0
+
+	p.runner.FailIf(nil)
+	p.want("start nightly", 0, ".*")
+	p.want("status", 0, ".*")
+	if out, _ := p.run(state); strings.Contains(out, "failing") {
+		t.Errorf("got %q after a good run", out)
+	}
+}
+
 func TestAProjectAsAUserOfComposeSeesIt(t *testing.T) {
 	p := deployProject(t)
 	const row = `APPLICATION +WORKS +URL +SURVIVES ITS MACHINE +BACKUP\nprod +%s .*`
@@ -214,7 +236,7 @@ func TestAProjectAsAUserOfComposeSeesIt(t *testing.T) {
 	p.want("ps --no-legend --fields=service,state,image,ports web", 0, `(web\s+working\s+docker.io/library/web\S*\s+80/tcp\n){2}`)
 	p.want("apply -n --compose", 0, ".*Nothing to change\n")
 	p.want("-p prod ps --format json db", 0, `\[.*"service": "db",.*"kind": "working",.*\]\n`)
-	p.want("status", 0, fmt.Sprintf(row, "yes"))
+	p.want("status", 0, fmt.Sprintf(row, "yes")+`\nprod-nightly.container\s+nightly\s+waiting.*`)
 	p.want("status --cluster", 0, fmt.Sprintf(row, "yes")+"Everything runs as desired.\n")
 	p.want("status prod", 0, fmt.Sprintf(row, "yes")+`\nprod-nightly.container\s+nightly\s+waiting.*`)
 	p.want("cat web", 0, ".*\nContainerName=prod-web-1\n.*")

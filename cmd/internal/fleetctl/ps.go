@@ -117,6 +117,7 @@ func psColumns(a *app, full bool) map[string]column[psRow] {
 }
 
 // psRows returns a row for each unit on each of its machines. The row of a job stands for its timer, unless that fails.
+// Until its next run, a job keeps the verdict on a run that has failed.
 func psRows(all []api.Unit, status api.Status) (rows []psRow) {
 	hasJob := map[string]bool{} // by the name of the timer
 	for _, u := range all {
@@ -131,7 +132,11 @@ func psRows(all []api.Unit, status api.Status) (rows []psRow) {
 		for _, use := range stored.Profile.Images {
 			row.Images = append(row.Images, use.Name)
 		}
+		failure, hasFailed := status.Units[u.Name].LastRun.Failure(status.Units[u.Name].Hash)
 		for _, row.Verdict = range status.Units[u.Name].Verdicts {
+			if stored.Profile.Job && row.Verdict.Kind == record.Waiting && hasFailed {
+				row.Verdict = failure
+			}
 			row.Ports = portsOf(stored, slices.Contains(status.Units[u.Name].PrivateOn, row.Verdict.Machine))
 			if !hasJob[u.Name] || !row.Verdict.OK {
 				rows = append(rows, row)

@@ -83,7 +83,7 @@ type statusCmd struct {
 	nameFlags
 	sshPort
 	Cluster bool     `help:"Show all applications and findings, and fail if there is a problem."`
-	Units   []string `arg:"" optional:"" name:"name" help:"Applications, services, units or patterns. Default: the whole cluster."`
+	Units   []string `arg:"" optional:"" name:"name" help:"Applications, services, units or patterns. Default: the application of this directory, or the cluster."`
 }
 
 // Run shows the state of applications, and of units on all their machines.
@@ -99,7 +99,7 @@ func (c *statusCmd) Run(ctx context.Context, a *app) error {
 	case c.Cluster:
 		return showCluster(ctx, a)
 	case !hasNames:
-		return showOverview(ctx, a)
+		return showHere(ctx, a)
 	}
 	status, err := a.api.Status(ctx)
 	if err != nil {

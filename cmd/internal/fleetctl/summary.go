@@ -23,20 +23,44 @@ func showCluster(ctx context.Context, a *app) error {
 	return a.printSummary(summary)
 }
 
-// showOverview is status without a name. As in fleet 1.0, a problem is no failure, and a cluster of fleetd without
-// applications has no output.
-func showOverview(ctx context.Context, a *app) error {
+// showHere is status without a name. It shows the application of the current directory, as ps does, and fails if that
+// application has a problem.
+//
+// In other directories it shows the cluster. As in fleet 1.0, a problem is then no failure, and a cluster of fleetd
+// without applications has no output.
+func showHere(ctx context.Context, a *app) error {
 	summary, err := a.api.Summary(ctx)
-	hasApplication := slices.ContainsFunc(summary.Applications, func(row record.Application) bool { return row.Name != "" })
-	switch {
-	case errors.Is(err, errors.ErrUnsupported), summary.FromRecords && !hasApplication:
-		a.progress("Name a unit, or see: fleetctl ps")
-	case err != nil:
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return a.fail("Error retrieving the status: %v", err)
-	default:
-		_ = a.printSummary(summary)
 	}
+	hasApplication := slices.ContainsFunc(summary.Applications, func(row record.Application) bool { return row.Name != "" })
+	if hasApplication || isInProject() { // else the summary is enough, and it needs no quorum
+		if isShown, err := showOwnApplication(ctx, a); isShown || err != nil {
+			return err
+		}
+	}
+	if err != nil || summary.FromRecords && !hasApplication {
+		a.progress("Name a unit, or see: fleetctl ps")
+		return nil
+	}
+	_ = a.printSummary(summary)
 	return nil
+}
+
+// showOwnApplication reports false if the current directory has no application.
+func showOwnApplication(ctx context.Context, a *app) (isShown bool, _ error) {
+	here, err := nameFlags{}.resolveOrHere(ctx, a, nil)
+	if err != nil || here == nil {
+		return false, err
+	}
+	status, err := a.api.Status(ctx)
+	if err != nil {
+		return false, a.fail("Error retrieving the status: %v", err)
+	}
+	if showApplication(ctx, a, here[0], status) != nil { // it has printed the reason
+		return true, exitCode(1)
+	}
+	return true, nil
 }
 
 func (a *app) printSummary(summary api.Summary) error {

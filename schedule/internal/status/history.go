@@ -91,7 +91,8 @@ func failedRun(l *layout.Layout, u record.UnitSummary) []record.Finding {
 	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
 		run = last
 	}
-	if !u.Profile.Job || u.Verdict.Kind != record.Waiting || run.IsOpen() || slices.Contains([]string{"", record.JobSucceeded, record.JobReleased, "exec-condition"}, run.Result) {
+	_, hasFailed := run.Failure(u.Hash.String())
+	if !u.Profile.Job || u.Verdict.Kind != record.Waiting || !hasFailed {
 		return nil
 	}
 	advice := fmt.Sprintf("To repeat it now, run on %s: systemctl start %s", l.MachineName(u.Machine), u.Profile.Service)
