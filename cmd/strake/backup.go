@@ -234,7 +234,7 @@ func restoreFrom(ctx context.Context, cfg node.Config, r node.Repository, at tim
 		o.History = doubt.Histories[i].Name
 		fmt.Fprintf(os.Stderr, "The newest history that is no drill is %s.\n", terminal.Cell(o.History))
 	}
-	if i < 0 || !terminal.Confirm(ctx, os.Stdin, os.Stderr) {
+	if i < 0 || terminal.Confirm(ctx, os.Stdin, os.Stderr) != nil {
 		return errors.New("nothing has changed. To choose a history, add --history NAME")
 	}
 	return node.RestoreFrom(ctx, cfg, r, at, o)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -45,8 +44,10 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 	if len(plan.Lost) > 0 || len(plan.Damaged) == 0 {
 		fmt.Println(recoverWarning)
 	}
-	if !cmd.Yes && !terminal.Confirm(ctx, os.Stdin, os.Stdout) {
-		return errors.New("nothing has changed. To go on, run: strake recover --yes")
+	if !cmd.Yes {
+		if err := terminal.Confirm(ctx, os.Stdin, os.Stdout); err != nil {
+			return err
+		}
 	}
 	lost, err := c.Recover(ctx, plan)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	// ErrRisky means that RecoverOptions.Accept has not accepted the risks. Nothing has changed.
+	// ErrRisky means that RecoverOptions.Accept has not accepted the plan. Nothing has changed.
 	ErrRisky = errors.New("the risks of the recovery are not accepted")
 	// ErrNoBackup means that a volume without backups is only on a lost machine. A retry does not help.
 	ErrNoBackup = errkind.NotFound(errors.New("the volume has no backup"))
@@ -37,13 +37,20 @@ type VolumeRecovery struct {
 
 // RecoverOptions control a recovery. The zero value accepts no risk.
 type RecoverOptions struct {
-	// Accept decides about a plan that has risks.
+	// Accept decides about each plan that replaces data, also about one without Risks.
 	Accept func(plan VolumeRecovery) bool
 	// Report gets the progress. Default: no reports.
 	Report func(step string)
 }
 
-// Recover plans a fail-over or a restore, asks o.Accept if it has risks, and carries it out on the planned
+func (o RecoverOptions) accepts(plan VolumeRecovery) bool {
+	if o.Accept == nil {
+		return len(plan.Move.Risks) == 0
+	}
+	return o.Accept(plan)
+}
+
+// Recover plans a fail-over or a restore, asks o.Accept unless q.Dir is set, and carries it out on the planned
 // machine. q.From may be empty if only one machine has the volume. With q.DryRun it only plans.
 // Apart from [ErrRisky], the errors are those of [api.Client.RecoverVolume].
 func Recover(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOptions) (VolumeRecovery, error) {
@@ -64,11 +71,8 @@ func Recover(ctx context.Context, c *api.Client, q record.Recovery, o RecoverOpt
 	if err != nil || q.DryRun {
 		return r, err
 	}
-	if len(r.Move.Risks) > 0 {
-		isAccepted := o.Accept != nil && o.Accept(r)
-		if !isAccepted {
-			return r, ErrRisky
-		}
+	if q.Dir == "" && !o.accepts(r) {
+		return r, ErrRisky
 	}
 	q.To = r.Move.To
 	done, err := c.RecoverVolume(ctx, q, o.Report)

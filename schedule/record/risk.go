@@ -79,7 +79,7 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 	}
 	isLost := !isUp(m.From) || g.Fault != ""
 	if m.Group.Undo != nil {
-		risks = append(risks, Risk{Kind: RiskUndo, Reversible: !isLost})
+		risks = append(risks, Risk{Kind: RiskUndo})
 	}
 	points := g.RecoveryPoints(nil, isUp)
 	taken := pointTaken(m, points)
@@ -87,7 +87,7 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		taken = RecoveryPoint{}
 	}
 	replaced := Risk{Kind: RiskNewerCopies}
-	older := Risk{Kind: RiskOlderPoint, Reversible: !isLost}
+	older := Risk{Kind: RiskOlderPoint}
 	for _, p := range points {
 		switch {
 		case g.compareData(p, taken) <= 0:

@@ -88,6 +88,15 @@ func (a *app) note(format string, args ...any) {
 	fmt.Fprintln(a.err, formatLine(format, args...))
 }
 
+// ask returns nil if the user has added --yes, or answers yes. Each command that gives up data says what it gives up,
+// and then calls ask before its first change.
+func (a *app) ask(ctx context.Context, hasYesFlag bool) error {
+	if hasYesFlag {
+		return nil
+	}
+	return terminal.Confirm(ctx, a.in, a.err)
+}
+
 // formatLine is fmt.Sprintf for a terminal. It gives the errors of the library their texts with flags.
 func formatLine(format string, args ...any) string {
 	text := fmt.Sprintf(format, args...)

@@ -1,11 +1,9 @@
 package fleetctl
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -132,7 +130,7 @@ func (a *app) showPreparations(plan *deploy.Plan) {
 	}
 }
 
-// confirm asks before units are destroyed, if a person can see the question and answer it.
+// confirm asks before units are destroyed, if a person can see the question. Their data stays, so a script goes on.
 func (a *app) confirm(ctx context.Context, heading string, changes []deploy.Change) bool {
 	var names []string
 	for _, change := range changes {
@@ -143,17 +141,6 @@ func (a *app) confirm(ctx context.Context, heading string, changes []deploy.Chan
 	if names == nil || !isTerminal(a.in) || !isTerminal(a.err) {
 		return true
 	}
-	a.note("%s:\n  %s", heading, strings.Join(names, "\n  "))
-	fmt.Fprint(a.err, "Destroy them? [y/N] ")
-	answer := make(chan string, 1)
-	go func() {
-		line, _ := bufio.NewReader(a.in).ReadString('\n') // the end of the input means no
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
-	select {
-	case <-ctx.Done():
-		return false
-	case word := <-answer:
-		return word == "y" || word == "yes"
-	}
+	a.note("%s, and will be destroyed:\n  %s", heading, strings.Join(names, "\n  "))
+	return a.ask(ctx, false) == nil
 }

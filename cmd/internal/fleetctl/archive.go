@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
@@ -46,6 +47,7 @@ type volumeImportCmd struct {
 	archiveFlags
 	File string `arg:"" default:"-" help:"Tar file, also with gzip. Default: standard input."`
 	New  bool   `help:"Create the volume, before the first start of its unit."`
+	Yes  bool   `short:"y" help:"Do not ask. A script needs this, and so does an archive on standard input."`
 }
 
 // Run replaces a volume by the content of a tar file.
@@ -60,6 +62,13 @@ func (c *volumeImportCmd) Run(ctx context.Context, a *app) error {
 	}
 	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
 	if err != nil {
+		return err
+	}
+	a.note("This replaces all files of volume %s on %s.", v.Name, a.where(ctx, v))
+	if c.File == "-" && !c.Yes { // the input is the archive, and has no answer
+		return terminal.ErrNotConfirmed
+	}
+	if err := a.ask(ctx, c.Yes); err != nil {
 		return err
 	}
 	kept, err := a.api.ImportVolume(ctx, v.Name, v.Machine, io.TeeReader(in, &meter{app: a, last: time.Now()}))

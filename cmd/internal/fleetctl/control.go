@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/unit"
@@ -109,8 +108,8 @@ func (c *destroyCmd) confirm(ctx context.Context, a *app, all []deploy.Selection
 		return nil
 	}
 	a.note("This destroys these units, and keeps their data:\n  %s", strings.Join(namesOf(unitsOf(all)), "\n  "))
-	if !terminal.Confirm(ctx, a.in, a.err) {
-		return a.fail("Nothing has changed. To go on, add --yes, or give the whole names of the units.")
+	if err := a.ask(ctx, c.Yes); err != nil {
+		return a.fail("%v, or give the whole names of the units", err)
 	}
 	return nil
 }

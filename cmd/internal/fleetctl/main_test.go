@@ -50,6 +50,7 @@ func TestMain(m *testing.M) {
 //	                         is its capacity, name=NAME its name, btrfs=yes a fact, other pairs
 //	                         are its metadata
 //	pool VOLUME DIGIT DIGIT  record a group with backups, its source and the holder of a current copy
+//	point VOLUME DIGIT APP   record a group whose point "before" has the data of release 1
 //	leave DIGIT              remove the machine
 //	break ROUTE              set $BROKEN to an endpoint at which this route fails
 //	repeat ROUTE             set $BROKEN to an endpoint that delivers each POST to this route twice
@@ -85,6 +86,9 @@ func TestScripts(t *testing.T) {
 			},
 			"pool": func(ts *testscript.TestScript, neg bool, args []string) {
 				ts.Check(ts.Value("cluster").(*cluster).recordGroup(args[0], machineID(args[1]), machineID(args[2])))
+			},
+			"point": func(ts *testscript.TestScript, neg bool, args []string) {
+				ts.Check(ts.Value("cluster").(*cluster).recordPoint(args[0], machineID(args[1]), record.ApplicationName(args[2])))
 			},
 			"break": func(ts *testscript.TestScript, neg bool, args []string) {
 				proxy := ts.Value("cluster").(*cluster).breakRoute(args[0])
@@ -274,6 +278,20 @@ func (c *cluster) recordGroup(volume, source, holder string) error {
 		GroupRules: record.GroupRules{Copies: 2, Failover: time.Hour},
 		Holders:    []record.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
 	}
+	return errors.Join(c.storeRecord("groups/repository", repository), c.storeRecord("groups/group", group))
+}
+
+func (c *cluster) recordPoint(volume, machine string, application record.ApplicationName) error {
+	point := record.KeptData{
+		Name: "before", Machine: machine, Snapshot: "group/snap-epoch-1-1", Volumes: []string{volume}, Time: time.Now(),
+		Update: &record.Update{Application: application, Release: 1, Expires: time.Now().Add(time.Hour)},
+	}
+	group := record.VolumeGroup{
+		ID: "group", Epoch: "epoch", Machine: machine, Volumes: []unit.Volume{{Name: volume}},
+		GroupRules: record.GroupRules{Copies: 1},
+		Kept:       []record.KeptData{point},
+	}
+	repository := record.Repository{Address: "/backup", KeyFetched: true}
 	return errors.Join(c.storeRecord("groups/repository", repository), c.storeRecord("groups/group", group))
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -93,7 +94,7 @@ func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, at time.Time)
 }
 
 // recover carries out a fail-over or a restore.
-func (a *app) recover(ctx context.Context, q record.Recovery, machine string, isConfirmed bool) error {
+func (a *app) recover(ctx context.Context, q record.Recovery, machine string, hasYesFlag bool) error {
 	if machine != "" {
 		to, err := findMachines(ctx, a, machine)
 		if err != nil {
@@ -101,7 +102,7 @@ func (a *app) recover(ctx context.Context, q record.Recovery, machine string, is
 		}
 		q.To = to[0]
 	}
-	r, err := deploy.Recover(ctx, a.api, q, a.recoverOptions(ctx, isConfirmed))
+	r, err := deploy.Recover(ctx, a.api, q, a.recoverOptions(ctx, hasYesFlag))
 	if err != nil {
 		return explainRecovery(err)
 	}
@@ -111,30 +112,49 @@ func (a *app) recover(ctx context.Context, q record.Recovery, machine string, is
 
 func explainRecovery(err error) error {
 	if errors.Is(err, deploy.ErrRisky) {
-		return errors.New("nothing has changed. To go on, add --yes")
+		return terminal.ErrNotConfirmed
 	}
 	return withoutStatus(err)
 }
 
 // recoverOptions print the risks and the progress, and ask the user.
-func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.RecoverOptions {
+func (a *app) recoverOptions(ctx context.Context, hasYesFlag bool) deploy.RecoverOptions {
 	return deploy.RecoverOptions{
 		Accept: func(plan deploy.VolumeRecovery) bool {
-			isReversible := true
 			for _, risk := range plan.Move.Risks {
 				a.printRisk(ctx, plan, risk)
-				isReversible = isReversible && risk.Reversible
 			}
-			if isReversible && !isTerminal(a.in) { // a script cannot answer, and loses nothing
-				return true
+			if m := plan.Move; m.Cause == record.MoveRestore && m.Group.Undo == nil {
+				a.note("This replaces the data of %s with %s. The application loses all later writes.", restoredVolumes(plan), describeOrigin(m.Group.RestoreOptions))
 			}
-			return isConfirmed || terminal.Confirm(ctx, a.in, a.err)
+			return a.ask(ctx, hasYesFlag) == nil
 		},
 		Report: func(step string) {
 			a.onInterrupt = "Interrupted. The cluster goes on with what it has begun. For the result, see: fleetctl events"
 			a.note("%s", step)
 		},
 	}
+}
+
+// restoredVolumes names the volumes whose files a restore replaces.
+func restoredVolumes(plan deploy.VolumeRecovery) string {
+	names := []string{plan.Volume.Name}
+	for _, v := range plan.Move.Volumes {
+		if !slices.Contains(plan.Move.Skipped, v.Name) {
+			names = distinct.Append(names, v.Name)
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+func describeOrigin(o record.RestoreOptions) string {
+	switch {
+	case o.Kept != "":
+		return "the kept data " + o.Kept
+	case !o.At.IsZero():
+		return "the last backup up to " + localTime(o.At)
+	}
+	return "the last backup"
 }
 
 func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk record.Risk) {
@@ -165,7 +185,7 @@ func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk re
 			a.noteDowngrade(name)
 		}
 	case record.RiskUndo:
-		a.note("Volume %s goes back to %s. Its later writes remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
+		a.note("Volume %s goes back to %s. The application loses its later writes, which remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
 		for _, other := range plan.Move.Volumes {
 			if other.Name != v.Name {
 				a.note("  volume %s goes back with it", other.Name)

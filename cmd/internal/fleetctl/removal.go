@@ -20,7 +20,7 @@ func (c *applicationDestroyCmd) destroyWithData(ctx context.Context, a *app) err
 	if c.DryRun {
 		return nil
 	}
-	if err := a.askForData(ctx, c.Yes || plan.IsEmpty()); err != nil {
+	if err := a.ask(ctx, c.Yes || plan.IsEmpty()); err != nil {
 		return err
 	}
 	report, last := a.reporter(ctx), time.Now()

@@ -2,12 +2,10 @@ package fleetctl
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -39,7 +37,7 @@ func (c *applicationRestoreCmd) Run(ctx context.Context, a *app) error {
 	if c.DryRun {
 		return nil
 	}
-	if err := a.askForData(ctx, c.Yes); err != nil {
+	if err := a.ask(ctx, c.Yes); err != nil {
 		return err
 	}
 	a.onInterrupt = "Interrupted. The cluster goes on with the volumes that it has begun. For the rest, run the command again."
@@ -60,14 +58,6 @@ func (c *applicationRestoreCmd) Run(ctx context.Context, a *app) error {
 		a.say("Its former data is now kept data, see: fleetctl volume list")
 	}
 	return nil
-}
-
-// askForData returns nil if the user wants to go on. A script must have said so.
-func (a *app) askForData(ctx context.Context, isConfirmed bool) error {
-	if isConfirmed || terminal.Confirm(ctx, a.in, a.err) {
-		return nil
-	}
-	return errors.New("nothing has changed. To go on, add --yes")
 }
 
 func (c *applicationRestoreCmd) printPlan(ctx context.Context, a *app, p *deploy.RestorePlan) {

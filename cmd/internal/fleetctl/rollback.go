@@ -3,7 +3,6 @@ package fleetctl
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -17,7 +16,7 @@ type rollbackCmd struct {
 	DryRun      bool     `short:"n" help:"Print the plan with the changed lines, but do not carry it out."`
 	Data        bool     `xor:"data" help:"Also bring back the data from the end of that release."`
 	Keep        []string `xor:"data" placeholder:"UNIT" help:"Let the service of this unit stay as it is."`
-	Yes         bool     `short:"y" help:"Do not ask. You accept a downgrade, and confirm that a lost machine is off."`
+	Yes         bool     `short:"y" help:"Do not ask. You accept a downgrade or lost writes, and confirm that a lost machine is off."`
 	Application string   `arg:"" help:"Name from application list."`
 	Number      string   `arg:"" optional:"" help:"Number from releases. Default: the release before the present one."`
 }
@@ -82,22 +81,13 @@ func describeTarget(r record.Release) string {
 	return terminal.Cell(text)
 }
 
-// confirm prints what a rollback loses, and asks as the volume commands do.
+// confirm prints what a rollback loses, and asks if it puts data at stake.
 func (c *rollbackCmd) confirm(ctx context.Context, a *app, plan *deploy.Rollback) error {
 	a.printLosses(ctx, plan)
-	isReversible := plan.Downgrades == nil
-	for _, m := range plan.Restores {
-		for _, risk := range m.Risks {
-			isReversible = isReversible && risk.Reversible
-		}
+	if plan.Downgrades == nil && plan.Restores == nil {
+		return nil
 	}
-	switch {
-	case c.Yes, plan.Downgrades == nil && plan.Restores == nil:
-	case isReversible && !isTerminal(a.in): // a script cannot answer, and loses nothing
-	case !terminal.Confirm(ctx, a.in, a.err):
-		return errors.New("nothing has changed. To go on, add --yes")
-	}
-	return nil
+	return a.ask(ctx, c.Yes)
 }
 
 func (a *app) printLosses(ctx context.Context, plan *deploy.Rollback) {

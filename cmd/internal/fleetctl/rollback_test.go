@@ -21,23 +21,18 @@ func newScript(t *testing.T) (*app, *strings.Builder) {
 	return &app{in: in, out: out, err: out, names: record.Names{"m1": {Name: "m1"}}}, out
 }
 
-func TestAScriptNeedsYesOnlyForALossThatCannotBeTakenBack(t *testing.T) {
-	restore := func(isReversible bool) []record.Move {
-		m := record.Move{From: "m1", Volumes: []unit.Volume{{Name: "rows"}}, Risks: []record.Risk{{Kind: record.RiskUndo, Reversible: isReversible}}}
-		m.Group.Undo = &record.Undo{}
-		return []record.Move{m}
-	}
-	const lostWrites = "Its later writes remain only in kept data."
+func TestARollbackAsksIfItPutsDataAtStake(t *testing.T) {
+	m := record.Move{From: "m1", Volumes: []unit.Volume{{Name: "rows"}}, Risks: []record.Risk{{Kind: record.RiskUndo}}}
+	m.Group.Undo = &record.Undo{}
 	for _, c := range []struct {
 		plan     record.RollbackPlan
 		needsYes bool
 		says     string
 	}{
 		{record.RollbackPlan{}, false, ""},
-		{record.RollbackPlan{Restores: restore(true)}, false, lostWrites},
-		{record.RollbackPlan{Restores: restore(false)}, true, lostWrites},
+		{record.RollbackPlan{Restores: []record.Move{m}}, true, "The application loses its later writes"},
 		{record.RollbackPlan{Downgrades: []string{"db.container"}}, true, "add --keep db.container"},
-		{record.RollbackPlan{Downgrades: []string{"db.container"}, Restores: restore(true)}, true, "db.container would get an older image"},
+		{record.RollbackPlan{Downgrades: []string{"db.container"}, Restores: []record.Move{m}}, true, "db.container would get an older image"},
 	} {
 		for _, yes := range []bool{false, true} {
 			a, out := newScript(t)

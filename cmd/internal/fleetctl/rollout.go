@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
@@ -177,8 +176,8 @@ func (c *rolloutUndoCmd) confirm(ctx context.Context, a *app, plan *deploy.Plan,
 	for _, name := range plan.Rollback.Downgrades {
 		a.noteDowngrade(name)
 	}
-	if !c.Yes && !terminal.Confirm(ctx, a.in, a.err) {
-		return errors.New("nothing has changed. To go on, add --yes. For other ways back, see: fleetctl rollback --help")
+	if err := a.ask(ctx, c.Yes); err != nil {
+		return fmt.Errorf("%w. For other ways back, see: fleetctl rollback --help", err)
 	}
 	plan.Rollback.AcceptDowngrades = true
 	return nil

@@ -74,11 +74,16 @@ func (c *secretListCmd) Run(ctx context.Context, a *app) error {
 }
 
 type secretRemoveCmd struct {
+	Yes  bool   `short:"y" help:"Do not ask. A script needs this."`
 	Name string `arg:"" help:"Name of the secret."`
 }
 
 func (c *secretRemoveCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	a.note("This DELETES the secret %s, for good.", c.Name)
+	if err := a.ask(ctx, c.Yes); err != nil {
 		return err
 	}
 	return a.api.RemoveSecret(ctx, c.Name)

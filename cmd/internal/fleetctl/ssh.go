@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/record"
@@ -34,17 +35,9 @@ func (a *app) remoteConfig() tunnel.Config {
 	return cfg
 }
 
-// askYes reads a line from stdin and reports whether it says yes. It reads byte by byte,
-// because the rest of stdin may be the input of the remote command.
+// askYes reads the answer to the question about a host key.
 func (a *app) askYes() bool {
-	var line []byte
-	for b := make([]byte, 1); ; {
-		if n, err := a.in.Read(b); n == 0 || err != nil || b[0] == '\n' {
-			break
-		}
-		line = append(line, b[0])
-	}
-	answer := strings.ToLower(strings.TrimSpace(string(line)))
+	answer := strings.ToLower(strings.TrimSpace(terminal.ReadLine(a.in)))
 	return answer == "yes" || answer == "y"
 }
 

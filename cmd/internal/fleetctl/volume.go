@@ -171,6 +171,7 @@ func withoutStatus(err error) error {
 type volumeAcceptCmd struct {
 	emptyFlag
 	From    string `placeholder:"NAME" help:"Host name or ID in volume list, if several machines have the volume."`
+	Yes     bool   `short:"y" help:"Do not ask. A script needs this."`
 	Volume  string `arg:"" help:"Name from volume list."`
 	Machine string `arg:"" optional:"" help:"Other machine that has the files of this volume, and of those beside it."`
 }
@@ -191,6 +192,10 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
+	a.note("This gives up the recorded data of volume %s. Its units go on with the files that %s has now.", v.Name, a.nameColumn(ctx, to[0]))
+	if err := a.ask(ctx, c.Yes); err != nil {
+		return err
+	}
 	others, err := deploy.AcceptVolume(ctx, a.api, v, to[0], deploy.AcceptOptions{StartEmpty: c.StartEmpty})
 	for _, other := range others {
 		a.note("WARNING: on %s, %s", a.nameColumn(ctx, to[0]), other)
@@ -208,13 +213,14 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 type volumeForgetCmd struct {
 	Machine string   `placeholder:"NAME" help:"Host name or ID, if several machines have the volume."`
 	Kept    bool     `help:"Delete the kept data with these names, for good."`
+	Yes     bool     `short:"y" help:"Do not ask. A script needs this."`
 	Names   []string `arg:"" name:"volume" help:"Name from volume list. With --kept, one or more."`
 }
 
 // Run ends the record of a volume on one machine.
 func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 	if c.Kept {
-		return a.forgetKept(ctx, distinct.Append(nil, c.Names...))
+		return c.forgetKept(ctx, a)
 	}
 	if len(c.Names) > 1 {
 		return exitCode(usageError(errors.New("only --kept takes several names")))
@@ -227,6 +233,10 @@ func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 	if groups, _ := a.api.VolumeGroups(ctx); groups.Of(v.Name, v.Machine).ID != "" { // only for the text
 		place = "kept data, see: fleetctl volume list"
 	}
+	a.note("This gives up volume %s on %s. Its units may then start with an empty volume.", v.Name, a.where(ctx, v))
+	if err := a.ask(ctx, c.Yes); err != nil {
+		return err
+	}
 	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
 		return withoutStatus(err)
 	}
@@ -235,7 +245,8 @@ func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 }
 
 // forgetKept deletes nothing if one of the names is wrong.
-func (a *app) forgetKept(ctx context.Context, names []string) error {
+func (c *volumeForgetCmd) forgetKept(ctx context.Context, a *app) error {
+	names := distinct.Append(nil, c.Names...)
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
@@ -247,6 +258,10 @@ func (a *app) forgetKept(ctx context.Context, names []string) error {
 		if _, _, err := groups.Kept(name); err != nil {
 			return err
 		}
+	}
+	a.note("This DELETES the kept data %s, for good.", strings.Join(names, ", "))
+	if err := a.ask(ctx, c.Yes); err != nil {
+		return err
 	}
 	for _, name := range names {
 		if err := a.api.ForgetKept(ctx, name); err != nil {
