@@ -2,6 +2,7 @@ package page
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -10,9 +11,8 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -35,61 +35,60 @@ func (p *Page) mayChange(w http.ResponseWriter, r *http.Request) bool {
 	return false
 }
 
-// change carries out the action of a button.
-func (p *Page) change(w http.ResponseWriter, r *http.Request) {
+// changeMachine cordons, uncordons or drains a machine.
+func (p *Page) changeMachine(w http.ResponseWriter, r *http.Request) {
 	if !p.mayChange(w, r) {
 		return
 	}
-	ctx, reg, action, back := r.Context(), p.cfg.records(), r.PostFormValue("action"), r.URL.EscapedPath()
-	name := r.PathValue("unit")
-	var text string
-	var err error
-	switch {
-	case name == "":
-		var state schedule.MachineState
-		if state, err = record.ParseMachineState(action); err == nil {
-			names, _ := reg.Names(ctx) // without them, the event has the short ID
-			text = author.MachineChange(names.Of(r.PathValue("machine")), state)
-			back, err = cardPath(r.PathValue("machine")), reg.SetMachineState(ctx, r.PathValue("machine"), state)
+	id, action := r.PathValue("machine"), r.PostFormValue("action")
+	setState := func(ctx context.Context, c *api.Client) error {
+		state, err := record.ParseMachineState(action)
+		if err != nil {
+			return err
 		}
-	case action == "start":
-		text, err = "started "+name+" again", reg.RequestStart(ctx, name)
-	case action == "restart":
-		text = "restarted " + name
-		_, err = reg.RequestRestart(ctx, []string{name})
-	case action == "undo":
-		text = "undone the rollout of " + name
-		err = p.undo(ctx, name, r.PostFormValue("seen"))
+		return c.SetMachineState(ctx, id, state)
+	}
+	p.perform(w, r, procedure{run: setState}, cardPath(id))
+}
+
+// changeUnit starts, stops or restarts a unit, or undoes its rollout.
+func (p *Page) changeUnit(w http.ResponseWriter, r *http.Request) {
+	if !p.mayChange(w, r) {
+		return
+	}
+	name := r.PathValue("unit")
+	var work procedure
+	switch action := r.PostFormValue("action"); action {
+	case string(record.Launched):
+		work = control(deploy.StartAll, name)
+	case "restart":
+		work = control(deploy.RestartAll, name)
+	case string(record.Loaded):
+		work.run = func(ctx context.Context, c *api.Client) error {
+			_, err := deploy.Stop(ctx, c, []string{name})
+			return err
+		}
+	case "undo":
+		work = undo(name, r.PostFormValue("seen"))
 	default:
-		text = author.StateChange(record.Unit{Name: name, DesiredState: record.Launched}, record.State(action))
-		err = reg.SetDesiredState(ctx, name, record.State(action))
+		p.refuse(w, r, fmt.Errorf("there is no action %q", action))
+		return
 	}
-	p.finish(w, r, err, text, back)
+	p.perform(w, r, work, r.URL.EscapedPath())
 }
 
-// finish answers a request for a change that has ended with err. After a success it records the text, and leads to a path.
-func (p *Page) finish(w http.ResponseWriter, r *http.Request, err error, text, back string) {
-	user := api.CallerOf(r.Context())
-	switch {
-	case isRefusal(err) && r.PathValue("machine") == "":
-		p.refuse(w, r, err)
-		return
-	case recordstore.IsOutage(err):
-		p.send(w, http.StatusServiceUnavailable, view{User: user, Error: "The store is unavailable. The change may still take effect: check that when the store is back."})
-		return
-	case err != nil:
-		p.send(w, http.StatusConflict, view{User: user, Error: "The change failed: " + err.Error()})
-		return
-	}
-	if err := author.Record(r.Context(), p.cfg.records(), user.Name, r.PathValue("unit"), text+" on the web page"); err != nil {
-		p.cfg.Logger.Warn("failed to record a change", "err", err)
-	}
-	p.cluster.changes.Add(1)
-	p.cfg.Logger.Info("change from the web page", "path", r.URL.Path, "action", r.PostFormValue("action"), "client", r.RemoteAddr, "author", user.Name)
-	http.Redirect(w, r, back, http.StatusSeeOther)
+// control returns the procedure that calls deploy.StartAll or one of its siblings for a unit.
+func control(do func(context.Context, *api.Client, []deploy.Selection, deploy.ControlOptions) error, name string) procedure {
+	return procedure{isLong: true, run: func(ctx context.Context, c *api.Client) error {
+		u, err := c.Unit(ctx, name)
+		if err != nil {
+			return err
+		}
+		return do(ctx, c, []deploy.Selection{{Kind: deploy.KindUnit, Name: name, Units: []api.Unit{u}}}, deploy.ControlOptions{})
+	}}
 }
 
-// question is the input of the page that comes before Stop, Drain, Undo and Roll back.
+// question is the input of the page that comes before Stop, Restart, Drain, Undo and Roll back.
 type question struct {
 	Title, Button, Action string     // without a Button, there is nothing to confirm
 	Path, Back            string     // for yes, and for no
@@ -122,6 +121,10 @@ func (p *Page) ask(w http.ResponseWriter, r *http.Request) {
 		return
 	case u != nil && q.Action == string(record.Loaded):
 		q.Title, q.Button, q.Effects = "Stop "+u.Name+"?", "Stop", s.effectsOfStop(u)
+	case u != nil && q.Action == "restart":
+		q.Title = "Restart " + u.Name + "?"
+		q.Button = "Restart"
+		q.Effects = s.effectsOfRestart(u.Name)
 	case slices.ContainsFunc(s.Overview.Machines, func(m record.Machine) bool { return m.ID == id }):
 		q.Title, q.Button, q.Action, q.Back = "Drain "+s.MachineName(id)+"?", "Drain", record.FormatMachineState(schedule.Draining), cardPath(id)
 		q.Effects = s.effectsOfDrain(id)
@@ -184,6 +187,25 @@ func (s *snapshot) effectsOfStop(u *record.UnitSummary) []string {
 	return effects
 }
 
+func (s *snapshot) effectsOfRestart(name string) []string {
+	return slices.Concat(
+		[]string{name + " stops, and starts again."},
+		sentence("These units restart, too: ", s.dependents(name)),
+		s.effectsOfPause(name),
+	)
+}
+
+// effectsOfPause names the sites that suffer while some units are down.
+func (s *snapshot) effectsOfPause(names ...string) []string {
+	var sites []string
+	for _, site := range depends.PredictStop(s.Overview.Units, slices.Concat(names, s.dependents(names...))).Sites {
+		if site.Fate != depends.SiteServed {
+			sites = append(sites, site.String())
+		}
+	}
+	return sentence("Meanwhile, requests to these sites may wait or fail: ", sites)
+}
+
 // isProxy reports whether a unit serves HTTPS for all sites.
 func isProxy(u record.UnitSummary) bool {
 	return u.File != nil && u.File.Value("X-Strake", "Command") == "https"
@@ -193,10 +215,13 @@ func (s *snapshot) effectsOfDrain(id string) []string {
 	s.layoutMu.Lock()
 	defer s.layoutMu.Unlock()
 	layout := s.judged.Layout
-	var withCopy, moving, staying []string
+	var withCopy, volumes, moving, staying []string
 	for _, g := range layout.Groups {
 		if m, err := layout.PlanGroupMove(g, record.MoveDrain, ""); err == nil && g.Copies > 1 {
 			withCopy = append(withCopy, m.Units...)
+			if g.Machine == id {
+				volumes = append(volumes, volumeNames(m)...)
+			}
 		}
 	}
 	for _, name := range layout.UnitsOn(id) {
@@ -208,7 +233,11 @@ func (s *snapshot) effectsOfDrain(id string) []string {
 	}
 	return slices.Concat(
 		[]string{s.MachineName(id) + " takes no units until you uncordon it."},
-		sentence("These units restart on other machines, if their rules allow one: ", moving), staying)
+		sentence("These units restart on other machines, if their rules allow one: ", moving),
+		sentence("These volumes move to their copies, and lose no write: ", volumes),
+		s.effectsOfPause(moving...),
+		staying,
+	)
 }
 
 // diffLine is a line of a diff. Its class is added, removed or "".

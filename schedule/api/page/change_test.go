@@ -32,6 +32,8 @@ func TestTheQuestionBeforeAStopNamesTheDependentsAndTheirSites(t *testing.T) {
 	s.want(api.RoleOperate, "GET", "/units/shop-db.container?ask=loaded", "", 200,
 		"lose a service that they depend on: shop-api.container, shop-web.container.", "https://shop.example.com will fail each request", "!stop, too")
 	s.want(api.RoleOperate, "GET", "/units/shop-web.container?ask=loaded", "", 200, "https://shop.example.com will not answer.", "!keep running")
+	s.want(api.RoleOperate, "GET", "/units/shop-db.container", "", 200, `name="ask" value="restart"`)
+	s.want(api.RoleOperate, "GET", "/units/shop-db.container?ask=restart", "", 200, "Restart shop-db.container?", "may wait or fail: https://shop.example.com.")
 }
 
 func TestTheCardOfAMachineShowsHowItsDrainEnds(t *testing.T) {

@@ -32,6 +32,7 @@ type session struct {
 	name    string // of a user with a code
 	grant   string // or else a token, which each request checks again
 	expires time.Time
+	code    [sha256.Size]byte // the hash of the code that a cookie was issued for
 }
 
 // NewCode returns a code for one login. The link /login#CODE fills it into the form.
@@ -78,6 +79,11 @@ func (p *Page) showLogin(w http.ResponseWriter, r *http.Request) {
 func (p *Page) login(w http.ResponseWriter, r *http.Request) {
 	next := localPath(r.PostFormValue("next"))
 	code := strings.TrimSpace(r.PostFormValue("code"))
+	codeHash := sha256.Sum256([]byte(code))
+	if present, _ := p.sessionOf(r); present.code == codeHash && p.roleOf(r) != "" { // the second half of a double click
+		http.Redirect(w, r, next, http.StatusSeeOther)
+		return
+	}
 	s, ok := p.codes.take(code)
 	if !ok && p.cfg.Grants != nil {
 		_, err := p.cfg.Grants.Admit(r.Context(), code)
@@ -94,6 +100,7 @@ func (p *Page) login(w http.ResponseWriter, r *http.Request) {
 	p.cfg.Logger.Info("login to the web page", "client", r.RemoteAddr)
 	host, _, _ := net.SplitHostPort(r.RemoteAddr)
 	s.name = cmp.Or(s.name, "a login from "+host)
+	s.code = codeHash
 	setCookie(w, cookieName, p.sessions.issue(s, sessionTTL), 0)
 	setCookie(w, nextCookie, "", -1)
 	http.Redirect(w, r, next, http.StatusSeeOther)

@@ -29,7 +29,6 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
@@ -68,6 +67,9 @@ type Config struct {
 	MustLogIn func(*http.Request) bool
 	// Grants lets users log in with the token of a grant. Default: only with a code.
 	Grants api.Gate
+	// API carries out the changes, and must have the same Registry and no Token. Default: a server that cannot ask the
+	// machines, so a rollback whose image is lost fails only in its rollout.
+	API *api.Server
 	// CheckImages is opaque. Package node sets it. Default: a rollback whose image is lost fails only in its rollout.
 	CheckImages recordstore.ImageCheck
 	// Logger receives logins and changes. Default: no logging.
@@ -84,12 +86,20 @@ func (c *Config) logFailedRead(err error) {
 // errNoStore stands for each error that means that the store is unreachable, or has no quorum.
 var errNoStore = errors.New("the store is unavailable")
 
-// reasonOf returns the text of an error of the registry for a user with a login.
+// reasonOf returns the text of an error of the registry or the API for a user with a login.
 func reasonOf(err error) string {
-	if recordstore.IsOutage(err) {
+	if isOutage(err) {
 		return errNoStore.Error()
 	}
+	if response, ok := errors.AsType[*api.Error](err); ok && response.Message != "" {
+		return response.Message
+	}
 	return err.Error()
+}
+
+func isOutage(err error) bool {
+	response, isResponse := errors.AsType[*api.Error](err)
+	return recordstore.IsOutage(err) || isResponse && response.Code == http.StatusServiceUnavailable
 }
 
 // Page is an http.Handler. It is safe for concurrent use.
@@ -99,7 +109,7 @@ type Page struct {
 	handler         http.Handler
 	cluster         evaluator
 	codes, sessions tokenSet
-	undoing         sync.Mutex // held during an undo, so that the second request of a double click sees the first
+	recent          recentChanges
 }
 
 // New returns a Page. It does no I/O.
@@ -108,9 +118,13 @@ func New(cfg Config) *Page {
 	if cfg.Status == nil {
 		cfg.Status = cfg.registryStatus
 	}
+	if cfg.API == nil {
+		cfg.API, _ = api.NewServer(api.ServerConfig{Registry: cfg.Registry, Logger: cfg.Logger}) // it fails only without a Registry
+	}
 	p := &Page{cfg: cfg, templates: template.Must(template.New("").Funcs(template.FuncMap{
 		"pathEscape": url.PathEscape, "stateText": stateText, "count": count, "applicationPath": applicationPath,
 	}).ParseFS(files, "*.html"))}
+	p.recent.all = map[subject]*recentChange{}
 	p.cluster.cfg, p.cluster.turn = cfg, make(chan struct{}, 1)
 	p.cluster.render = func(s *snapshot, role api.Role) string { return p.render("cluster", s.clusterView(role, "")) }
 	mux := http.NewServeMux()
@@ -125,9 +139,9 @@ func New(cfg Config) *Page {
 	mux.HandleFunc("GET /applications/{application}/journal/{machine}", p.journal)
 	mux.HandleFunc("GET /units/{unit}", p.show)
 	mux.HandleFunc("GET /units/{unit}/journal/{machine}", p.journal)
-	mux.HandleFunc("POST /units/{unit}", p.change)
+	mux.HandleFunc("POST /units/{unit}", p.changeUnit)
 	mux.HandleFunc("GET /machines/{machine}", p.ask)
-	mux.HandleFunc("POST /machines/{machine}", p.change)
+	mux.HandleFunc("POST /machines/{machine}", p.changeMachine)
 	p.handler = http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), 4096)
 	return p
 }

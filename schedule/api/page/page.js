@@ -178,6 +178,14 @@ function fillInCode() {
   }
 }
 
+// A code works once. A second request would cancel the first one, whose answer has the cookie.
+function dropSecondLogin(event) {
+  if (!event.target.elements.code) return;
+  if (event.timeStamp < event.target.sentAt + 2000) event.preventDefault();
+  else event.target.sentAt = event.timeStamp;
+}
+
+document.onsubmit = dropSecondLogin;
 machine.onchange = () => { chosen = machine.value; followJournal(); };
 search.onchange = () => { searched = search.value; followJournal(); };
 search.oninput = () => { if (!search.value) search.onchange(); }; // Esc empties the field without a change event

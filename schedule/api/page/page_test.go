@@ -63,6 +63,8 @@ func TestEachClientHasOnlyItsLevelOfAccess(t *testing.T) {
 		code, late := p.NewCode(), p.NewCode()
 		user, other := login(code), login(p.NewCode())
 		want(stranger, "POST /login code="+code, 403)
+		want(user, "POST /login code="+code, 303) // a double click
+		want(other, "POST /login code="+code, 403)
 		want(user, "POST /units/db.service action=loaded", 303)
 		want(user, "POST /units/db.service action=explode", 409)
 		want(client{cookie: user.cookie, site: "same-site"}, "POST /units/db.service action=launched", 403)

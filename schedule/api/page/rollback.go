@@ -12,17 +12,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/author"
-	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
 // This file has the rollback of an application. The button in the list, the question and its answer each name the release
 // that the user has seen, and the store refuses them after any later one. So a request that is sent twice acts once.
-
-// changeTimeout limits the plan or the commit of a rollback, and an undo.
-const changeTimeout = time.Minute
 
 // formOf returns the fields of the forms for a rollback.
 func formOf(q record.Rollback) url.Values {
@@ -73,11 +70,11 @@ func (p *Page) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	})
 }
 
-// isRefusal reports whether the store has refused a change. After other errors the change may have happened.
+// isRefusal reports whether the page or the API has refused a change. After other errors the change may have happened.
 func isRefusal(err error) bool {
 	_, isInvalid := errors.AsType[*record.InvalidError](err)
-	isStale := errors.Is(err, record.ErrStaleRelease) || errors.Is(err, recordstore.ErrRolloutChanged)
-	return isInvalid || isStale || errors.Is(err, record.ErrDowngrade)
+	response, isResponse := errors.AsType[*api.Error](err)
+	return isInvalid || isResponse && response.Code < http.StatusInternalServerError
 }
 
 // rollBack carries out the answer to the question.
@@ -90,14 +87,14 @@ func (p *Page) rollBack(w http.ResponseWriter, r *http.Request) {
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), changeTimeout) // a second click ends the first request
-	defer cancel()
-	plan, err := p.cfg.records().RollBack(ctx, q, api.CallerOf(ctx).Name, p.cfg.CheckImages)
-	if err == nil && plan.Release.Number == 0 {
-		p.refuse(w, r, errors.New("the application already has that content"))
-		return
+	commit := func(ctx context.Context, c *api.Client) error {
+		plan, err := c.RollBack(ctx, q)
+		if err == nil && plan.Release.Number == 0 {
+			return invalid.Errorf("the application already has that content")
+		}
+		return err
 	}
-	p.finish(w, r, err, author.ReleaseChange(plan.Release), applicationPath(q.Application)+"#releases")
+	p.perform(w, r, procedure{run: commit}, applicationPath(q.Application)+"#releases")
 }
 
 // askRollback shows the plan of a rollback, and has the button that carries it out.
@@ -106,10 +103,14 @@ func (p *Page) askRollback(w http.ResponseWriter, r *http.Request, s *snapshot) 
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), changeTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	q.DryRun = true
-	plan, err := p.cfg.records().RollBack(ctx, q, api.CallerOf(ctx).Name, p.cfg.CheckImages)
+	var plan record.RollbackPlan
+	err := p.call(ctx, func(ctx context.Context, c *api.Client) (err error) {
+		plan, err = c.RollBack(ctx, q)
+		return err
+	})
 	if err != nil {
 		p.refuse(w, r, err)
 		return
@@ -168,11 +169,14 @@ func (s *snapshot) effectsOfRollback(plan record.RollbackPlan) (effects []string
 	if plan.Release.Number == 0 {
 		return []string{"Nothing would change: the application already has these files and secrets."}
 	}
+	var paused []string
 	for _, m := range plan.Restores {
 		for _, risk := range m.Risks {
 			effects = append(effects, s.describeRisk(m, risk))
 		}
+		paused = distinct.Append(paused, m.Units...)
 	}
+	effects = slices.Concat(effects, sentence("These units stop while the data goes back: ", paused), s.effectsOfPause(paused...))
 	for _, name := range plan.Downgrades {
 		effects = append(effects, name+" gets an older image on data that the newer one has worked on. If the update has changed the format of its volumes, it may fail, or damage them.")
 	}
@@ -202,15 +206,18 @@ func (s *snapshot) effectsOfRollback(plan record.RollbackPlan) (effects []string
 	return append(effects, "The next apply of the unchanged folder brings the change back.")
 }
 
-func (s *snapshot) describeRisk(m record.Move, risk record.Risk) string {
-	var names []string
+func volumeNames(m record.Move) (names []string) {
 	for _, v := range m.Volumes {
 		names = append(names, v.Name)
 	}
-	volumes := strings.Join(names, ", ")
+	return names
+}
+
+func (s *snapshot) describeRisk(m record.Move, risk record.Risk) string {
+	volumes := strings.Join(volumeNames(m), ", ")
 	switch risk.Kind {
 	case record.RiskUndo:
-		return fmt.Sprintf("The data of %s goes back to %s. Its later writes remain only in kept data.", volumes, m.Group.Time.Local().Format(time.DateTime+" MST"))
+		return fmt.Sprintf("The data of %s goes back to %s. The application loses its later writes, which remain only in kept data.", volumes, m.Group.Time.Local().Format(time.DateTime+" MST"))
 	case record.RiskSharedData:
 		return fmt.Sprintf("This replaces the data of the applications %s, which are one group.", strings.Join(risk.Applications, " and "))
 	case record.RiskTwoWriters:

@@ -169,7 +169,7 @@ func TestARollbackActsOnceHoweverOftenItIsConfirmed(t *testing.T) {
 
 	s.want(api.RoleOperate, "POST", path, answer, 303)
 	const stale = "This request has changed nothing: the application has changed in the meantime: grant operate has made release 3 of shop."
-	s.want(api.RoleOperate, "POST", path, answer, 409, stale)
+	s.want(api.RoleOperate, "POST", path, answer, 303) // a double click
 	s.want(api.RoleAdmin, "POST", path, answer, 409, stale)
 	s.want(api.RoleAdmin, "GET", ask, "", 409, stale)
 	if got := s.history().Present(); got.Number != 3 || got.Like != 1 {
@@ -186,7 +186,7 @@ func TestAnUndoOfAUnitNamesTheFileThatItsSenderSaw(t *testing.T) {
 
 	s.want(api.RoleOperate, "POST", path, "action=undo", 409, "has changed nothing")
 	s.want(api.RoleOperate, "POST", path, answer, 303)
-	s.want(api.RoleOperate, "POST", path, answer, 409, "has changed nothing") // a double click
+	s.want(api.RoleOperate, "POST", path, answer, 303) // a double click
 	s.completeRollout()
 	s.want(api.RoleAdmin, "POST", path, answer, 409, "has changed nothing") // another login
 	if got := s.rollout(); got.New != undone.Old || got.Old != undone.New || got.State != record.RolloutComplete {

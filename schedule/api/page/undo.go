@@ -14,11 +14,11 @@ import (
 
 // planUndo returns the rollback that the undo of a unit needs, or nil if the unit goes back alone. It fails unless
 // the unit has the file with the hash seen.
-func (p *Page) planUndo(ctx context.Context, name, seen string) (*record.Rollback, error) {
+func planUndo(ctx context.Context, c *api.Client, name, seen string) (*record.Rollback, error) {
 	if seen == "" {
 		return nil, invalid.Errorf("the form does not name a file of %s", name)
 	}
-	result, err := p.cfg.records().Undo(ctx, name, record.UndoRequest{Hash: seen, DryRun: true}, "", p.cfg.CheckImages)
+	result, err := c.Undo(ctx, name, record.UndoRequest{Hash: seen, DryRun: true})
 	if err == nil && result.IsRepeated {
 		return nil, invalid.Errorf("%s has gone back already", name)
 	}
@@ -27,10 +27,12 @@ func (p *Page) planUndo(ctx context.Context, name, seen string) (*record.Rollbac
 
 // askUndo takes a unit that has had a rollout.
 func (p *Page) askUndo(w http.ResponseWriter, r *http.Request, s *snapshot, u record.Unit) {
-	ctx, cancel := context.WithTimeout(r.Context(), changeTimeout)
-	defer cancel()
 	seen := u.Rollout.New.String()
-	rollback, err := p.planUndo(ctx, u.Name, seen)
+	var rollback *record.Rollback
+	err := p.call(r.Context(), func(ctx context.Context, c *api.Client) (err error) {
+		rollback, err = planUndo(ctx, c, u.Name, seen)
+		return err
+	})
 	if err != nil {
 		p.refuse(w, r, err)
 		return
@@ -50,22 +52,20 @@ func (p *Page) askUndo(w http.ResponseWriter, r *http.Request, s *snapshot, u re
 		Diff:    p.diff(r, u.Name, u.Rollout.New, u.Rollout.Old),
 	}
 	q.Effects = append(q.Effects, sentence("These units restart, too: ", s.dependents(u.Name))...)
-	p.send(w, http.StatusOK, view{Title: q.Title, User: api.CallerOf(ctx), Content: p.html("question", q)})
+	p.send(w, http.StatusOK, view{Title: q.Title, User: api.CallerOf(r.Context()), Content: p.html("question", q)})
 }
 
-// undo carries out the answer to the question for a unit that goes back alone.
-func (p *Page) undo(ctx context.Context, name, seen string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), changeTimeout) // a second click ends the first request
-	defer cancel()
-	p.undoing.Lock()
-	defer p.undoing.Unlock()
-	rollback, err := p.planUndo(ctx, name, seen)
-	if err != nil {
+// undo returns the procedure for the answer to the question, for a unit that goes back alone.
+func undo(name, seen string) procedure {
+	return procedure{run: func(ctx context.Context, c *api.Client) error {
+		rollback, err := planUndo(ctx, c, name, seen)
+		if err != nil {
+			return err
+		}
+		if rollback != nil {
+			return invalid.Errorf("%s goes back only with its application %s", name, rollback.Application)
+		}
+		_, err = c.Undo(ctx, name, record.UndoRequest{Hash: seen})
 		return err
-	}
-	if rollback != nil {
-		return invalid.Errorf("%s goes back only with its application %s", name, rollback.Application)
-	}
-	_, err = p.cfg.records().Undo(ctx, name, record.UndoRequest{Hash: seen}, api.CallerOf(ctx).Name, p.cfg.CheckImages)
-	return err
+	}}
 }

@@ -46,8 +46,6 @@ func TestADoubleClickAndASecondLoginRollBackOnce(t *testing.T) {
 
 	const refusal = "This request has changed nothing: .* ann has made release 3 of shop"
 	ann.doubleClick("Roll back")
-	ann.read(refusal)
-	ann.click("shop")
 	ann.read("Release 3 succeeded .* rollback by ann back to 1")
 	bob.click("Roll back")
 	bob.read(refusal)
