@@ -245,7 +245,7 @@ type diffLine struct{ Class, Text string }
 
 // diff compares two versions of a unit, as far as the user may see them.
 func (p *Page) diff(r *http.Request, name string, from, to unit.Hash) []diffLine {
-	lines, err := p.readDiff(r.Context(), p.roleOf(r), name, from, to)
+	lines, err := p.readDiff(r.Context(), openDiff(p.roleOf(r)), name, from, to)
 	if err != nil {
 		return unavailableDiff(err)
 	}
@@ -256,8 +256,33 @@ func unavailableDiff(err error) []diffLine {
 	return []diffLine{{Text: "A version of the file is not available: " + reasonOf(err)}}
 }
 
-// readDiff is diff for a role. The zero hash stands for a unit that does not exist.
-func (p *Page) readDiff(ctx context.Context, role api.Role, name string, from, to unit.Hash) ([]diffLine, error) {
+// diffFunc is unittext.Diff, or a function that hides more or less.
+type diffFunc func(name string, old, next *unit.File) string
+
+// openDiff is for a diff that the page shows at once. It hides passwords even from an admin.
+func openDiff(role api.Role) diffFunc {
+	if role.Allows(api.RoleAdmin) {
+		return unittext.Diff
+	}
+	hide := func(f *unit.File) *unit.File {
+		if f == nil {
+			return nil
+		}
+		return unittext.Hide(f)
+	}
+	return func(name string, old, next *unit.File) string { return unittext.Diff(name, hide(old), hide(next)) }
+}
+
+// foldedDiff is for a diff that the user must unfold.
+func foldedDiff(role api.Role) diffFunc {
+	if role.Allows(api.RoleAdmin) {
+		return unittext.RevealingDiff
+	}
+	return openDiff(role)
+}
+
+// readDiff compares two stored files. The zero hash stands for a unit that does not exist.
+func (p *Page) readDiff(ctx context.Context, compare diffFunc, name string, from, to unit.Hash) ([]diffLine, error) {
 	var files [2]*unit.File
 	for i, hash := range []unit.Hash{from, to} {
 		if hash == (unit.Hash{}) {
@@ -267,11 +292,9 @@ func (p *Page) readDiff(ctx context.Context, role api.Role, name string, from, t
 		if err != nil {
 			return nil, err
 		}
-		if files[i] = f; !role.Allows(api.RoleAdmin) {
-			files[i] = unittext.Hide(f)
-		}
+		files[i] = f
 	}
-	lines := linesOf(name, unittext.Diff(name, files[0], files[1]))
+	lines := linesOf(name, compare(name, files[0], files[1]))
 	if lines == nil && from != to {
 		return []diffLine{{"file", name + "\n"}, {Text: "Only hidden values differ."}}, nil
 	}

@@ -131,7 +131,7 @@ func (p *Page) releaseDiffs(ctx context.Context, cache *diffCache, h release.His
 		case key.before == "" && !key.isFirst:
 			lines = []diffLine{{Text: "The release before this one is no longer kept."}}
 		default:
-			lines, err = p.diffOfReleases(ctx, h.Numbered(e.Number-1), e, role, func(string) bool { return true })
+			lines, err = p.diffOfReleases(ctx, h.Numbered(e.Number-1), e, foldedDiff(role), func(string) bool { return true })
 		}
 		if err != nil {
 			all[key] = unavailableDiff(err)
@@ -146,7 +146,7 @@ func (p *Page) releaseDiffs(ctx context.Context, cache *diffCache, h release.His
 
 // diffOfReleases compares the selected units in two releases. The first release may be the zero value. Instances with
 // the same change share one diff.
-func (p *Page) diffOfReleases(ctx context.Context, from, to release.Entry, role api.Role, selects func(unit string) bool) (lines []diffLine, _ error) {
+func (p *Page) diffOfReleases(ctx context.Context, from, to release.Entry, compare diffFunc, selects func(unit string) bool) (lines []diffLine, _ error) {
 	before, err := p.cfg.records().Content(ctx, from)
 	if err != nil {
 		return nil, err
@@ -168,7 +168,7 @@ func (p *Page) diffOfReleases(ctx context.Context, from, to release.Entry, role 
 		isShown[change] = true
 		old, _ := unit.ParseHash(change[0]) // a missing unit has the zero hash
 		next, _ := unit.ParseHash(change[1])
-		more, err := p.readDiff(ctx, role, name, old, next)
+		more, err := p.readDiff(ctx, compare, name, old, next)
 		if err != nil {
 			return nil, err
 		}

@@ -242,7 +242,7 @@ func (p *Page) diffOfPlan(ctx context.Context, plan record.RollbackPlan, role ap
 	}
 	h, err := p.cfg.records().History(ctx, plan.Release.Application)
 	if err == nil {
-		lines, err = p.diffOfReleases(ctx, h.Present(), h.Numbered(plan.Release.Like), role, func(name string) bool { return isChanged[name] })
+		lines, err = p.diffOfReleases(ctx, h.Present(), h.Numbered(plan.Release.Like), openDiff(role), func(name string) bool { return isChanged[name] })
 	}
 	if err != nil {
 		return unavailableDiff(err)

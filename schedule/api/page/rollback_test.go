@@ -141,6 +141,18 @@ func TestEachRoleSeesItsPartOfTheReleases(t *testing.T) {
 	s.want(api.RoleRead, "GET", path, "", 200, append(forAll, "!hunter", "!Roll back")...)
 }
 
+func TestOnlyAnAdminReadsTheValuesThatAReleaseHasChanged(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	for _, value := range []string{"hunter1", "hunter2"} {
+		f, err := unit.Parse([]byte("[Service]\nEnvironment=PASSWORD=" + value + "\nExecStart=/bin/web\n"))
+		s.ok(err)
+		s.ok(s.reg.ReplaceUnit(ctx, "web.service", f, record.Launched), s.reg.SetApplication(ctx, "web.service", "shop"), s.reg.RecordRunning(ctx, "shop"))
+	}
+	s.want(api.RoleAdmin, "GET", "/applications/shop", "", 200, "-Environment=PASSWORD=hunter1", "Environment=PASSWORD=hunter2")
+	s.want(api.RoleOperate, "GET", "/applications/shop", "", 200, "Only hidden values differ.", "!hunter")
+	s.want(api.RoleAdmin, "GET", "/applications/shop?ask=rollback&seen=2&to=1", "", 200, "PASSWORD=(hidden)", "!hunter") // it is not folded
+}
+
 func TestARollbackActsOnceHoweverOftenItIsConfirmed(t *testing.T) {
 	s := newSite(t)
 	s.deploy("1")
