@@ -21,7 +21,7 @@ const (
 	procedureTimeout = 7 * 24 * time.Hour
 	// answerPatience is the time for which the browser waits for a long procedure.
 	answerPatience = 2 * time.Second
-	// repeatWindow is the time after a success in which the same request is the second half of a double click.
+	// repeatWindow is the time after an answer in which the same request is the second half of a double click.
 	repeatWindow = 5 * time.Second
 )
 
@@ -103,14 +103,14 @@ type recentChange struct {
 	expires time.Time    // zero before the result; guarded by recentChanges.mu
 }
 
-// do runs a change, unless the last request for the subject had the same form, and is under way or has just succeeded.
+// do runs a change, unless the last request for the subject had the same form, and is under way or has just ended.
 func (c *recentChanges) do(s subject, form string, change func() error) error {
 	last := c.find(s, form, change)
 	err := last.result()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case err != nil:
+	case isRefusal(err): // it has changed nothing, so it may run again
 		last.expires = time.Now()
 	case last.expires.IsZero():
 		last.expires = time.Now().Add(repeatWindow)
