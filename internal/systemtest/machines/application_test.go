@@ -91,9 +91,9 @@ $ strake status && fleetctl volume list
 		awaitOutput(t, m, "strake status | grep -c '^Problem: k.kube'", "1")
 	}
 	transcript(t, m, `
-$ ! fleetctl volume forget store-data
+$ ! fleetctl volume forget --yes store-data
 unload or destroy store.container first
-$ fleetctl unload store.container && strake remove m3 && fleetctl volume forget store-data && ! fleetctl volume list | grep store-data
+$ fleetctl unload store.container && strake remove m3 && fleetctl volume forget --yes store-data && ! fleetctl volume list | grep store-data
 ^Data stays on m3: store-data$`)
 }
 

@@ -21,7 +21,7 @@ func TestAnExportBringsDataBack(t *testing.T) {
 	transcript(t, m1, `
 $ fleetctl volume export rows rows.tar && fleetctl volume export /srv/wal >wal.tar && tar -tf rows.tar
 ^\./mine$
-$ ! fleetctl volume import rows rows.tar
+$ ! fleetctl volume import --yes rows rows.tar
 in use. First run: fleetctl stop db.container`)
 
 	run(t, m2, `head -c 30M /dev/urandom >/srv/wal/big && systemd-run -u busy sh -c 'while :; do echo >>/srv/wal/mine; done'`)
@@ -30,9 +30,9 @@ $ sum=$(cksum wal.tar) && ! fleetctl volume export /srv/wal wal.tar && test "$su
 would not be consistent. First run: fleetctl stop db.container`)
 	run(t, m2, "systemctl stop busy")
 	transcript(t, m1, `
-$ fleetctl stop db.container && ! head -c 2k wal.tar | fleetctl volume import /srv/wal
+$ fleetctl stop db.container && ! head -c 2k wal.tar | fleetctl volume import --yes /srv/wal
 the tar file is incomplete
-$ gzip <wal.tar | fleetctl volume import /srv/wal && fleetctl start db.container && strake status
+$ gzip <wal.tar | fleetctl volume import --yes /srv/wal && fleetctl start db.container && strake status
 ^The former ones stay there, in /srv/wal.kept-1$`)
 	if got := run(t, m2, "test -s /srv/wal.kept-1/big && "+list); got != want {
 		t.Errorf("after the import: got\n%swant\n%s", got, want)
@@ -40,11 +40,11 @@ $ gzip <wal.tar | fleetctl volume import /srv/wal && fleetctl start db.container
 
 	r.powerOff(1)
 	transcript(t, m1, `
-$ eventually fleetctl volume accept rows m1
-$ fleetctl volume import /srv/wal wal.tar
+$ eventually fleetctl volume accept --yes rows m1
+$ fleetctl volume import --yes /srv/wal wal.tar
 $ eventually ! strake status
 volume rows is missing
-$ (head -c 1024 rows.tar; sleep 4; tail -c +1025 rows.tar) | fleetctl volume import rows
+$ (head -c 1024 rows.tar; sleep 4; tail -c +1025 rows.tar) | fleetctl volume import --yes rows
 $ eventually podman exec db busybox true`)
 	if got := run(t, m1, list); got != want {
 		t.Errorf("on the other machine: got\n%swant\n%s", got, want)

@@ -32,14 +32,14 @@ $ `+toRepository)
 $ mount -o remount,bind,ro /mnt/backup && ! touch /mnt/backup/file
 $ ./strake restore --drill `+fromRepository+`
 ^This cluster is a drill
-$ fleetctl volume restore --all </dev/null && cat /var/lib/notes/index.html
+$ fleetctl volume restore --yes --all && cat /var/lib/notes/index.html
 preparing: (looking|downloading|verifying)
 ^live$
 $ eventually strake status >status && cat status && ! grep 'backup --to' status
 ^Warning: this cluster is a restore drill
 $ echo drill >/var/lib/notes/index.html && mount -o remount,bind,rw /mnt/backup && strake backup --to /mnt/backup/restic`)
 	transcript(t, live, `
-$ fleetctl volume restore /var/lib/notes && cat /var/lib/notes/index.html
+$ fleetctl volume restore --yes /var/lib/notes && cat /var/lib/notes/index.html
 ^live$
 $ eventually strake status && curl -s http://`+floatingAddr+`
 ^live$`)
@@ -103,9 +103,9 @@ $ ! fleetctl volume restore /var/lib/notes --to /root/old && cat old/*/good && l
 "\S+/big".*All other files are in /root/old
 ^whole$
 ^big.damaged good$
-$ ! fleetctl volume restore /var/lib/notes && cmp big /var/lib/notes/big
+$ ! fleetctl volume restore --yes /var/lib/notes && cmp big /var/lib/notes/big
 Nothing has changed.*--partial
-$ fleetctl volume restore /var/lib/notes --partial && ls /var/lib/notes | xargs
+$ fleetctl volume restore --yes /var/lib/notes --partial && ls /var/lib/notes | xargs
 ^WARNING: the restore lacks "\S+/big"
 ^big.damaged good$
 $ cp big /var/lib/notes && strake backup --to /mnt/backup/second --append-only && strake status

@@ -90,7 +90,7 @@ $ eventually ! strake status
 $ eventually fleetctl volume list
 ^\w+\s+m3\s.*with the writes after
 ^rows\s+m2\s.*m3 \(current
-$ kept=$(fleetctl volume list | awk '/writes after/ {print $1}') && fleetctl volume restore rows --kept $kept --to /mnt/backup/kept && xargs </mnt/backup/kept/rows/mine && fleetctl volume forget --kept $kept
+$ kept=$(fleetctl volume list | awk '/writes after/ {print $1}') && fleetctl volume restore rows --kept $kept --to /mnt/backup/kept && xargs </mnt/backup/kept/rows/mine && fleetctl volume forget --yes --kept $kept
 ^a b c unsent$
 $ eventually strake status
 $ curl -s --unix-socket /run/fleet.sock http://m1/metrics
@@ -127,14 +127,14 @@ $ strake recovery-key >/mnt/backup/key && strake backup --to /mnt/backup/restic 
 $ podman exec wiki sh -c 'echo two >>/pages/page' && strake backup --now && fleetctl volume list
 old, tested
 $ sed -i '/^Image/a Environment=V=2' wiki/wiki.container && fleetctl apply wiki
-$ podman exec wiki sh -c 'echo three >>/pages/page' && fleetctl volume restore systemd-pages --at "$(cat first)" && `+read+`
+$ podman exec wiki sh -c 'echo three >>/pages/page' && fleetctl volume restore --yes systemd-pages --at "$(cat first)" && `+read+`
 ^WARNING: wiki.container has changed since then
 ^one logo$
 $ eventually fleetctl volume list
 former data
-$ fleetctl volume restore systemd-pages --kept $(fleetctl volume list | awk '/former data/ {print $1}') && `+read+`
+$ fleetctl volume restore --yes systemd-pages --kept $(fleetctl volume list | awk '/former data/ {print $1}') && `+read+`
 ^one two three logo$
-$ mkdir new && echo imported >new/logo && fleetctl stop wiki.container && tar -C new -c . | fleetctl volume import wiki.container/files && fleetctl start wiki.container
+$ mkdir new && echo imported >new/logo && fleetctl stop wiki.container && tar -C new -c . | fleetctl volume import --yes wiki.container/files && fleetctl start wiki.container
 $ strake backup --now`)
 	s.powerOff(0)
 	transcript(t, fresh, `

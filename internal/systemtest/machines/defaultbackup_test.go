@@ -114,7 +114,7 @@ $ eventually grep -q torn /mnt/media/film
 $ ! fleetctl backup && ! strake status
 ^volume /mnt/media: on m1: the files have changed while they were read
 ^Problem: the backup of volume /mnt/media cannot be made whole
-$ systemctl stop load && podman exec player sh -c 'echo two >/rows/row' && fleetctl volume restore rows && `+read+`
+$ systemctl stop load && podman exec player sh -c 'echo two >/rows/row' && fleetctl volume restore --yes rows && `+read+`
 ^one seed film$
 $ grep -c torn /mnt/media/.kept-1/film && rm -r /mnt/media/.kept-1 && fleetctl backup
 $ fleetctl volume restore rows --to /root/old && cat /root/old/rows/row

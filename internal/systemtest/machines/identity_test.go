@@ -64,9 +64,9 @@ $ eventually strake status
 $ systemctl is-active dump.timer
 $ fleetctl stop db.container && podman volume rm rows && ! fleetctl start db.container
 volume rows is missing
-$ ! podman volume exists rows && ! fleetctl volume accept rows
+$ ! podman volume exists rows && ! fleetctl volume accept --yes rows
 m2 has no files in rows
-$ fleetctl volume accept --start-empty rows
+$ fleetctl volume accept --yes --start-empty rows
 $ eventually strake status
 
 $ mount -o remount,size=1m /root/disk && head -c 950k /dev/zero >/root/disk/log

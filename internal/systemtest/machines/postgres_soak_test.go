@@ -347,7 +347,7 @@ func (s *postgresSoak) check(mayLose bool) {
 			}
 		}
 		lost = rest
-		run(s.T, m, "fleetctl volume forget --kept "+k.Name)
+		run(s.T, m, "fleetctl volume forget --yes --kept "+k.Name)
 	}
 	if len(lost) > 0 {
 		s.Fatalf("%d rows are neither in the live nor in the kept data, from %v on m%d", len(lost), lost[0].acknowledged, lost[0].machine+1)

@@ -35,7 +35,7 @@ $ fleetctl rollback shop {N} && ./state.sh | diff state{N} - && ./rows.sh | diff
 $ podman inspect --format '{{.State.StartedAt}}' shop-db-1 | diff started -`)
 	for _, number := range []int{4, 3, 2, 1, 5} {
 		forRelease(number, `
-$ fleetctl rollback shop {N} --data && ./state.sh | diff state{N} - && ./rows.sh | diff rows{N} -`)
+$ fleetctl rollback shop {N} --data --yes && ./state.sh | diff state{N} - && ./rows.sh | diff rows{N} -`)
 	}
 	transcript(t, m, `
 $ fleetctl apply --compose --name shop elsewhere

@@ -37,7 +37,7 @@ $ strake recovery-key >key && ! strake backup --to `+wrong+` >refusal 2>&1 && ca
 $ strake backup --to `+right+` && fleetctl volume list
 old, tested
 $ strake backup --to `+strings.Fields(right)[0]+`
-$ podman exec wiki sh -c 'echo two >>/pages/page' && fleetctl volume restore systemd-pages && `+read+`
+$ podman exec wiki sh -c 'echo two >>/pages/page' && fleetctl volume restore --yes systemd-pages && `+read+`
 ^one logo$
 $ ! { cat refusal; strake status; journalctl; } | grep hush-`)
 	write(s.T, fresh, "/root/key", run(s.T, m, "strake recovery-key"))

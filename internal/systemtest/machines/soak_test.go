@@ -227,7 +227,7 @@ func (s *soak) settle(isCrash bool) {
 
 // takeKept returns the rows in kept data of the ledger, and forgets that data.
 func (s *soak) takeKept(k record.KeptData) []string {
-	run(s.T, s.client, "fleetctl volume restore ledger --to /root/kept --kept "+k.Name+" && fleetctl volume forget --kept "+k.Name)
+	run(s.T, s.client, "fleetctl volume restore ledger --to /root/kept --kept "+k.Name+" && fleetctl volume forget --yes --kept "+k.Name)
 	keeper := slices.IndexFunc(s.machines, func(m *machinelab.Machine) bool {
 		return strings.HasPrefix(run(s.T, m, "cat /etc/machine-id"), k.Machine)
 	})

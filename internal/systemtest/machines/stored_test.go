@@ -86,7 +86,7 @@ $ for role in admin operate; do strake grant add $role --role $role >/mnt/backup
 $ `+add("one")+` && podman exec db busybox sh -c 'chown 70:71 /rows/rows && chmod 640 /rows/rows'
 $ strake recovery-key >/mnt/backup/key && strake backup --to /mnt/backup/restic && date -u +%FT%TZ >/mnt/backup/first && sleep 1
 $ `+add("two")+` && strake backup --now
-$ `+add("kept")+` && fleetctl volume restore rows && `+add("live")+`
+$ `+add("kept")+` && fleetctl volume restore --yes rows && `+add("live")+`
 $ eventually `+allCopied+`
 $ eventually strake status && `+readShop+`
 keeps unused data
@@ -165,7 +165,7 @@ $ echo second >wiki/edition && fleetctl apply wiki
 \ANothing to change\n\z
 $ fleetctl volume move wiki_pages m2 && `+readWiki+`
 ^second old new$
-$ fleetctl volume move wiki_pages m1 && fleetctl volume undo wiki_pages && `+readWiki+`
+$ fleetctl volume move wiki_pages m1 && fleetctl volume undo --yes wiki_pages && `+readWiki+`
 ^first old$`)
 }
 

@@ -26,7 +26,9 @@ $ ! fleetctl apply shop >second 2>&1 && tail -1 second
 $ strake status; fleetctl volume points shop_rows
 If it has damaged the data, .*fleetctl rollback shop 3 --data
 before-update\s+m1\s+fleetctl volume undo shop_rows --kept \w+\s+update of shop-migrate.container,shop-web.container\s+\S.*$
-$ $(tail -1 failure)
+$ ! echo no | $(tail -1 failure) && ! $(tail -1 failure) </dev/null && ! `+sql+`'SELECT address FROM orders'
+^nothing has changed. To go on, add --yes$
+$ echo yes | $(tail -1 failure)
 ^Volume shop_rows has the data from
 $ `+hasAllRows+` && fleetctl apply old --name shop
 ^0$
@@ -36,7 +38,7 @@ keeps unused data
 
 # The same migration without its second statement passes the trial.
 $ sed -i '/customers/d' shop/schema.sql && `+sql+`"SELECT 'acknowledged ' || id FROM orders" | sort >before && fleetctl apply shop
-$ fleetctl volume undo shop_rows && `+hasAllRows+` && fleetctl apply old --name shop
+$ fleetctl volume undo --yes shop_rows && `+hasAllRows+` && fleetctl apply old --name shop
 ^0$
 ^Nothing to change$`)
 }

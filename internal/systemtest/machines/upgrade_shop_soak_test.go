@@ -132,7 +132,7 @@ $ eventually strake status
 	customers.wantEachOrderOnce(home)
 
 	transcript(t, m, `
-$ fleetctl volume restore shop_data --at `+oldTime+` </dev/null
+$ fleetctl volume restore --yes shop_data --at `+oldTime+`
 $ eventually strake status`)
 	restored := customers.stored(home)
 	if len(without(atLeast, restored)) > 0 || len(without(restored, atMost)) > 0 {
