@@ -39,7 +39,8 @@ func showHere(ctx context.Context, a *app) error {
 			return err
 		}
 	}
-	if err != nil || summary.FromRecords && !hasApplication {
+	isPlainFleet := summary.FromRecords && !hasApplication
+	if err != nil || isPlainFleet {
 		a.progress("Name a unit, or see: fleetctl ps")
 		return nil
 	}

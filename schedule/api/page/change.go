@@ -40,7 +40,8 @@ func (p *Page) changeMachine(w http.ResponseWriter, r *http.Request) {
 	if !p.mayChange(w, r) {
 		return
 	}
-	id, action := r.PathValue("machine"), r.PostFormValue("action")
+	id := r.PathValue("machine")
+	action := r.PostFormValue("action")
 	setState := func(ctx context.Context, c *api.Client) error {
 		state, err := record.ParseMachineState(action)
 		if err != nil {

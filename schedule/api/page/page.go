@@ -98,8 +98,10 @@ func reasonOf(err error) string {
 }
 
 func isOutage(err error) bool {
-	response, isResponse := errors.AsType[*api.Error](err)
-	return recordstore.IsOutage(err) || isResponse && response.Code == http.StatusServiceUnavailable
+	if response, ok := errors.AsType[*api.Error](err); ok {
+		return response.Code == http.StatusServiceUnavailable
+	}
+	return recordstore.IsOutage(err)
 }
 
 // Page is an http.Handler. It is safe for concurrent use.

@@ -72,9 +72,11 @@ func (p *Page) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 
 // isRefusal reports whether the page or the API has refused a change. After other errors the change may have happened.
 func isRefusal(err error) bool {
+	if response, ok := errors.AsType[*api.Error](err); ok {
+		return response.Code < http.StatusInternalServerError
+	}
 	_, isInvalid := errors.AsType[*record.InvalidError](err)
-	response, isResponse := errors.AsType[*api.Error](err)
-	return isInvalid || isResponse && response.Code < http.StatusInternalServerError
+	return isInvalid
 }
 
 // rollBack carries out the answer to the question.
