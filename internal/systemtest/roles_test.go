@@ -274,8 +274,8 @@ grant ann has created db.container as inactive, with the file \w+
 grant ann has created web.service as launched, with the file \w+
 grant ann has replaced the file \w+ of web.service with \w+
 grant ops has stopped web.service
-grant ops has started web.service on the web page
-grant ops has cordoned m1 on the web page
+grant ops has started web.service
+grant ops has cordoned m1
 grant ann has destroyed db.container
 grant ann has asked to run psql in web.service on m1
 the daemon on m1 has made the join token (join-\w+)

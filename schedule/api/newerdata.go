@@ -40,7 +40,6 @@ func (s *Server) addNewerData(ctx context.Context, m *record.Move) error {
 				Applications: []string{string(h.Application)},
 				Written:      written[h.Application],
 				Running:      running,
-				Reversible:   l.IsUp(m.From) && g.Fault == "",
 			})
 		}
 	}

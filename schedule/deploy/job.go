@@ -153,7 +153,9 @@ func reportFinishing(goals []goal, s api.Status, o WaitOptions) {
 func ReturnToTimers(ctx context.Context, c *api.Client, before []api.Unit) error {
 	var jobs []record.Unit
 	for _, u := range before {
-		if stored, err := u.Stored(); err == nil && stored.Profile.Job && u.DesiredState == record.Loaded {
+		stored, err := u.Stored()
+		belongsToTimer := u.DesiredState == record.Loaded || stored.Profile.Scheduled
+		if err == nil && stored.Profile.Job && belongsToTimer {
 			jobs = append(jobs, stored)
 		}
 	}

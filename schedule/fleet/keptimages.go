@@ -135,11 +135,6 @@ func (f *Fleet) reportImage(ctx context.Context, text string) {
 
 var _ backend.ImageChecker = puller{}
 
-// CheckImages is for the web page.
-func (f plumbing) CheckImages(ctx context.Context, u unit.Unit, images unit.Images) error {
-	return puller(f).CheckImages(ctx, u, images)
-}
-
 // CheckImages returns a *unit.LackError if the cluster cannot get one of the images of a unit. It asks the machines
 // first, and then the backups or the registry. If it cannot ask the machines, it leaves the answer to the rollout.
 func (f puller) CheckImages(ctx context.Context, u unit.Unit, images unit.Images) error {

@@ -46,8 +46,8 @@ func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: (*registry.Registry)(n.registry), Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
 		Status: n.pageStatus, Usage: n.fetchUsage, Requests: n.Requests, Grants: n.grants, MustLogIn: n.mustLogIn(),
-		Sizes:       n.Fleet().Sizes,
-		CheckImages: friend.Of(n.units).CheckImages,
+		Sizes: n.Fleet().Sizes,
+		API:   n.units.API(),
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation

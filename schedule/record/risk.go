@@ -26,8 +26,6 @@ type Risk struct {
 	// RiskNewerData.
 	Written int `json:"written,omitempty"`
 	Running int `json:"running,omitempty"`
-	// Reversible is true if the present data is intact, and becomes kept data.
-	Reversible bool `json:"reversible,omitempty"`
 }
 
 // RiskKind identifies a Risk. Later versions may add kinds, so do not accept an unknown one.

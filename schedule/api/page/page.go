@@ -70,8 +70,6 @@ type Config struct {
 	// API carries out the changes, and must have the same Registry and no Token. Default: a server that cannot ask the
 	// machines, so a rollback whose image is lost fails only in its rollout.
 	API *api.Server
-	// CheckImages is opaque. Package node sets it. Default: a rollback whose image is lost fails only in its rollout.
-	CheckImages recordstore.ImageCheck
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
 }
