@@ -104,6 +104,7 @@ const (
 	DataKept          = "data-kept"
 	PointInFuture     = "point-in-future"
 	WritesLost        = "writes-lost"
+	VolumeShared      = "volume-shared"
 	VolumeSplit       = "volume-split"
 	VolumeUnreachable = "volume-unreachable"
 	VolumeStuck       = "volume-stuck"
@@ -248,6 +249,7 @@ var table = map[string]Traits{
 	DataKept:          {Public: Whole},
 	PointInFuture:     {Public: Whole},
 	WritesLost:        {Public: Whole},
+	VolumeShared:      {Public: Whole},
 	VolumeSplit:       {Public: Whole},
 	VolumeUnreachable: {Public: Whole},
 	VolumeStuck:       {Public: Whole, HiddenBy: []string{VolumeUnreachable}},

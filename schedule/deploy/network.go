@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -16,8 +17,8 @@ import (
 // This file compares the units on networks with Driver=overlay with each other.
 
 func (p *Plan) warnAboutNetworks(changed, folder []record.Unit) {
-	folder = withoutReplicas(folder)
-	for _, u := range withoutReplicas(changed) {
+	folder = layout.FewReplicas(folder)
+	for _, u := range layout.FewReplicas(changed) {
 		p.Warnings = distinct.Append(p.Warnings, p.before.warnAboutNetworks(p.units[u.Name], u, folder)...)
 	}
 }
@@ -37,7 +38,7 @@ func (c cluster) warnAboutNetworks(source Unit, u record.Unit, folder []record.U
 			outside = append(outside, c.units[name])
 		}
 	}
-	for _, other := range slices.Concat(folder, withoutReplicas(outside)) {
+	for _, other := range slices.Concat(folder, layout.FewReplicas(outside)) {
 		if other.Name == u.Name || other.DesiredState == record.Inactive {
 			continue
 		}

@@ -232,6 +232,20 @@ func TestStagingCannotWriteTheDataOfProduction(t *testing.T) {
 	}
 }
 
+func TestAVolumeThatTwoApplicationsWriteAlreadyIsAFinding(t *testing.T) {
+	const db = "services: {db: {image: db, restart: always, volumes: [/srv/rows:/rows]}}"
+	simulateSites(t, func(w *world) {
+		w.ok(w.applyProject("blog", db, deploy.PlanOptions{}))
+		u := w.readProject("staging", db).Units[0]
+		w.ok(errors.Join(w.reg.CreateUnit(w.Context(), u.Name, u.File, record.Launched), w.reg.SetApplication(w.Context(), u.Name, "staging")))
+		time.Sleep(time.Minute)
+		w.ok(w.applyProject("staging", strings.Replace(db, "image: db", "image: db:2", 1), deploy.PlanOptions{}))
+		w.want(w.notices(), ".*the applications blog and staging write the same volume /srv/rows.*")
+		w.ok(w.applyProject("staging", strings.Replace(db, "restart:", "x-fleet: {External: /srv/rows}, restart:", 1), deploy.PlanOptions{}))
+		w.want(strings.Contains(fmt.Sprint(w.notices()), "same volume"), "false")
+	})
+}
+
 func TestOnlyOneOfTwoSimultaneousApplicationsGetsAVolume(t *testing.T) {
 	const db = "services: {db: {image: db, restart: always, volumes: [/srv/rows:/rows]}}"
 	simulateSites(t, func(w *world) {
@@ -320,6 +334,30 @@ func TestASitePassesToAnotherApplication(t *testing.T) {
 		w.ok(w.applyProject("old", old, deploy.PlanOptions{TakeOver: true}))
 		w.want(stop(), "new-web old-web")
 	})
+}
+
+func TestASiteCanBeTakenFromAnApplicationThatIsDown(t *testing.T) {
+	for _, fault := range []func(w *world){
+		func(w *world) { w.powerOff("m1") },
+		func(w *world) {
+			w.setBroken("m1", true)
+			w.reboot("m1")
+		},
+		func(w *world) { w.ok(w.client.SetDesiredState(w.Context(), "old.service", record.Loaded)) },
+	} {
+		simulate(t, func(w *world) {
+			w.enableServices(nil)
+			w.folderName = "old"
+			w.deploy(served("old", "Host=shop.example\nMachineID=m1"))
+			fault(w)
+			time.Sleep(time.Minute)
+			w.folderName = "new"
+			_, err := w.apply(files(served("new", "Host=shop.example\nMachineID=m2")), deploy.PlanOptions{TakeOver: true})
+			w.ok(err)
+			w.want(w.site("shop.example"), "new")
+			w.want(w.releasesOf("old"), "apply succeeded, take-over succeeded")
+		})
+	}
 }
 
 func TestThePortOfAFormerSiteDoesNotOpenUnasked(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -106,7 +105,7 @@ func (p *Plan) warnAboutPlacement(units []record.Unit) {
 				"and so control all machines: upgrade all machines, and apply again"))
 		}
 	}
-	units = withoutReplicas(units)
+	units = layout.FewReplicas(units)
 	l := layout.New(units, c.machines, nil)
 	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.DesiredState == record.Inactive })
 	p.warnAboutPodman(units, c.machines)
@@ -141,12 +140,6 @@ func (p *Plan) warnAboutPlacement(units []record.Unit) {
 			}
 		}
 	}
-}
-
-// withoutReplicas leaves out the further replicas of Compose services. They have the same lines as the first one, and a
-// comparison of all pairs would take the square of their number.
-func withoutReplicas(units []record.Unit) []record.Unit {
-	return slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.File.Value(composefile.Section, "Replica") != "" })
 }
 
 // mayBeRoot reports whether the files give a container neither another user nor a namespace. Its image may.

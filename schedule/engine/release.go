@@ -204,8 +204,9 @@ func (r *releases) work(ctx context.Context, run *releaseRun) (failures []record
 			isDone, failures, err = r.passFrontends(ctx, run)
 		}
 	case record.ReleasePruning:
-		if isDone, failures = r.judgePasses(run); isDone {
-			isDone, err = r.remove(ctx, run, slices.DeleteFunc(release.In(stage, run.entry.Work.Steps), yields))
+		steps := release.In(stage, run.entry.Work.Steps)
+		if isDone, failures = r.judgeRollouts(run, steps); isDone {
+			isDone, err = r.remove(ctx, run, slices.DeleteFunc(steps, yields))
 		}
 	}
 	if isDone && failures == nil && err == nil {
@@ -236,7 +237,7 @@ func (run *releaseRun) nextStage() {
 	case record.ReleaseRolling:
 		e.State = record.ReleaseStarting
 	case record.ReleaseStarting:
-		if e.State = record.ReleaseSucceeded; has(record.ReleasePruning) || e.Work.Hosts != nil {
+		if e.State = record.ReleaseSucceeded; has(record.ReleasePruning) {
 			e.State = record.ReleasePruning
 		}
 	case record.ReleasePruning:

@@ -18,7 +18,7 @@ import (
 //
 //  1. The new owner starts with the frontend. The former one keeps its file, and so the requests: see layout.Services.
 //  2. The new owner passes its trial, and takes connections. If it fails, the former one has never changed.
-//  3. The former owner gets its next file, is destroyed, or loses the site by a release of its own application.
+//  3. The former owner gets its next file, is destroyed, or loses the site if it is of another application.
 
 func yields(s release.Step) bool { return s.Yields }
 
@@ -40,13 +40,15 @@ func (r *releases) passFrontends(ctx context.Context, run *releaseRun) (isDone b
 			return false, []record.ReleaseFailure{{Unit: u.Name, Machine: u.Machine, Message: message}}, nil
 		}
 	}
+	if hosts != nil {
+		if isDone, err := r.reg.TakeHosts(ctx, run.entry, hosts); !isDone {
+			return false, nil, refusal("", err)
+		}
+	}
 	for _, s := range run.entry.Work.Steps {
 		if s.Yields && err == nil {
 			err = r.take(ctx, run, s)
 		}
-	}
-	if err == nil && hosts != nil {
-		err = refusal("", r.reg.TakeHosts(ctx, run.entry, hosts))
 	}
 	return true, nil, err
 }
@@ -59,24 +61,4 @@ func (run *releaseRun) takenHosts() (hosts []unit.Frontend) {
 		}
 	}
 	return hosts
-}
-
-// judgePasses reports whether step 3 has ended well for the units that stay, or why not.
-func (r *releases) judgePasses(run *releaseRun) (isDone bool, failures []record.ReleaseFailure) {
-	if isDone, failures = r.judgeRollouts(run, release.In(record.ReleasePruning, run.entry.Work.Steps)); !isDone {
-		return false, failures
-	}
-	for _, f := range run.takenHosts() {
-		for _, u := range run.cluster {
-			if u.Application == run.Application || !layout.HasFrontend(u, f) {
-				continue
-			}
-			if u.RollingOut() || r.cache.History(u.Application).Present().IsUnderWay() {
-				return false, nil
-			}
-			message := fmt.Sprintf("it has not given up %s: stop that unit, and apply again", f)
-			return false, []record.ReleaseFailure{{Unit: u.Name, Machine: u.Machine, Message: message}}
-		}
-	}
-	return true, nil
 }

@@ -3,6 +3,8 @@ package layout
 import (
 	"slices"
 
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -17,3 +19,11 @@ func ContentOf(f *unit.File) []unit.Option {
 }
 
 func HaveSameContent(a, b *unit.File) bool { return slices.Equal(ContentOf(a), ContentOf(b)) }
+
+// FewReplicas returns the units with at most two replicas of each Compose service. The others have the same rules, and
+// a comparison of all pairs would take the square of their number.
+func FewReplicas(units []record.Unit) []record.Unit {
+	return slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool {
+		return u.File.Value(composefile.Section, "Replica") != "" && unit.Name(u.Name).Instance() != "2"
+	})
+}

@@ -11,8 +11,8 @@ import (
 
 // This file decides whether a new file needs a restart, and whether it may start before the old one stops.
 
-// routingKeys are the options of [X-Fleet] that concern only the way of the clients to a unit.
-var routingKeys = []string{"Host", "LostHost", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder"}
+// routingKeys are the options of [X-Fleet] that concern only the way of the clients to a unit, or only the server.
+var routingKeys = []string{"Host", "LostHost", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder", "External"}
 
 // OnlyReroutes reports whether a running unit can take another file without a restart.
 func OnlyReroutes(name string, old, next *unit.File) bool {

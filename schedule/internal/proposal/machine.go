@@ -115,7 +115,7 @@ func poolLacks(machines []record.Machine) string {
 // checkTies refuses a Compose service that a rule parts from a service that it needs. It names each other tie that
 // does not hold.
 func checkTies(o *outcome) {
-	l := layout.New(o.Put, o.Machines, nil)
+	l := layout.New(layout.FewReplicas(o.Put), o.Machines, nil)
 	for _, t := range l.Ties {
 		switch {
 		case t.State == record.TieBroken && composefile.HasService(l.Members[t.Unit].File):

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
@@ -157,44 +156,4 @@ func (r *Registry) exclusively(ctx context.Context, commit func(context.Context)
 		return err
 	}
 	return kv.Lock(ctx, r.store, key, kv.LockOptions{Logger: r.log}, func(ctx context.Context, _ uint64) error { return commit(ctx) })
-}
-
-// TakeHosts takes the sites of a release from the units of other applications. Each of these gets a release, which
-// restarts nothing. A retry is safe.
-func (r *Registry) TakeHosts(ctx context.Context, e release.Entry, hosts []unit.Frontend) error {
-	units, err := r.Units(ctx)
-	if err != nil {
-		return err
-	}
-	if units, err = r.withFiles(ctx, units, transition.NextFile); err != nil {
-		return err
-	}
-	losers := map[record.ApplicationName][]record.Unit{}
-	for _, u := range units {
-		if next, loses := proposal.WithoutHosts(u, hosts); loses && u.Application != e.Application {
-			losers[u.Application] = append(losers[u.Application], next)
-		}
-	}
-	for _, application := range slices.Sorted(maps.Keys(losers)) {
-		if err := r.giveUpHosts(ctx, application, losers[application], e.Author); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// giveUpHosts gives some units of one application, or of none, their files without some sites.
-func (r *Registry) giveUpHosts(ctx context.Context, application record.ApplicationName, units []record.Unit, author string) (err error) {
-	if application == "" {
-		for _, u := range units {
-			err = errors.Join(err, r.TakeStep(ctx, release.Step{Unit: u.Name}, u, false))
-		}
-		return err
-	}
-	all, err := r.Releases(ctx, application)
-	if err != nil {
-		return err
-	}
-	_, err = r.Commit(ctx, release.Request{Application: application, Seen: all.Present().Number, Cause: record.ByTakeOver, Author: author, Put: units})
-	return err
 }

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/proposal"
@@ -324,29 +325,38 @@ func (r *Registry) ReleaseSecret(ctx context.Context, name string, value []byte,
 	if err := errors.Join(errUnits, errLevel); err != nil {
 		return err
 	}
-	applications := map[record.ApplicationName]bool{}
+	var applications []record.ApplicationName
 	for _, u := range units {
-		if hasReleases && u.Application != "" && slices.Contains(release.SecretsOf(u), name) {
-			applications[u.Application] = true
+		if hasReleases && slices.Contains(release.SecretsOf(u), name) {
+			applications = distinct.Append(applications, u.Application)
 		}
 	}
+	replace := func() error { return r.replaceSecret(ctx, name, value, units) }
+	return r.recordChange(ctx, applications, record.Release{Cause: record.BySecret, Author: author}, replace)
+}
+
+// recordChange makes a change that needs no engine, and gives each of some applications a release with its result.
+func (r *Registry) recordChange(ctx context.Context, applications []record.ApplicationName, as record.Release, change func() error) error {
 	var drafts []*draft
-	for application := range applications {
-		d, err := r.newDraft(ctx, application) // it has the present value, if no release has that yet
+	for _, application := range applications {
+		if application == "" {
+			continue
+		}
+		d, err := r.newDraft(ctx, application) // it has the state from before, if no release has that yet
 		if err != nil {
 			return err
 		}
 		drafts = append(drafts, d)
 	}
-	if err := r.replaceSecret(ctx, name, value, units); err != nil {
+	if err := change(); err != nil {
 		return err
 	}
 	for _, d := range drafts {
-		err := r.observe(ctx, d, record.Release{Cause: record.BySecret, Author: author})
+		err := r.observe(ctx, d, as)
 		if err == nil {
 			err = r.commitDraft(ctx, d)
 		}
-		if err != nil && !errors.Is(err, record.ErrStaleRelease) { // then another release has the value, or the engine records it
+		if err != nil && !errors.Is(err, record.ErrStaleRelease) { // then another release has the change, or the engine records it
 			return err
 		}
 	}

@@ -46,7 +46,7 @@ func New(l *layout.Layout, all []record.UnitState, now time.Time, releases ...re
 		o.Releases = append(o.Releases, kept.Present())
 	}
 	o.Stored = stored.Overview{Layout: l, Causes: len(causes)}
-	o.Notices = slices.Concat(causes, layoutNotices(l), outdatedTemplates(l, past))
+	o.Notices = slices.Concat(causes, layoutNotices(l), sharedVolumes(l), outdatedTemplates(l, past))
 	o.States = all
 	o.Names = l.Names
 	o.Groups = l.Groups
