@@ -137,7 +137,7 @@ func (r *reconciler) save() bool {
 			if c := r.data.byUnit[name]; c != nil {
 				e.Epochs = c.last.epochs
 			}
-			e.Unit = u.original()
+			e.Unit = forStateFile(u, r.machine.ID)
 			r.assignment[name] = e
 		}
 	}

@@ -2,9 +2,13 @@ package agent
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/internal/twin"
+	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
@@ -14,12 +18,14 @@ import (
 // This file decides what follows the end of a Compose service that systemd does not restart. The last run in the
 // registry has one of these results:
 //
-//   - JobSucceeded: a service with MayEnd= has exited with 0. It does not run again on this machine, also not after a
-//     reboot or the rollback of a later file.
+//   - JobBegun: a service with MayEnd= has started with a new file. So its data may have the work of that file.
+//   - JobSucceeded: it has exited with 0. It does not run again on this machine, also not after a reboot.
 //   - JobReleased: a user has since started, stopped or restarted it, or it has had a move, or its data has been replaced.
 //     It runs again, and healing may repeat it, because its file has succeeded before.
 //   - JobWorked: it has worked, so healing may start it after a failure. A first run that fails may have done half
 //     of its work, such as an import that the second run would skip.
+//
+// A superseded service is done, whatever its own run says. See [record.Unit.IsSuperseded].
 
 // provenAfter is the time after which a service without a health check has worked.
 const provenAfter = 10 * time.Minute
@@ -29,24 +35,64 @@ func hasEndings(u desiredUnit) bool {
 	return u.Profile.Compose.IsSet() && !twin.IsStandIn(u.Name) && !u.Profile.Job && !u.Options.Once && u.File.Value("Service", "Restart") != "always"
 }
 
-// lastEnding returns the run that counts for the present file. A return to an earlier file is an update like any
-// other, unless it is a rollback: many tools refuse to migrate a schema that is newer than they are.
+// lastEnding returns the run that counts for the present file. A success does not count once another file has run.
 func lastEnding(u desiredUnit) record.JobRun {
 	run := u.RunOf(u.stored)
-	isRolledBack := u.Rollout != nil && (u.Rollout.State == record.RolloutFailed || u.Rollout.Stored.IsUndo)
-	if run.Result == record.JobSucceeded && run != u.LastRun() && !isRolledBack {
+	if run.Result == record.JobSucceeded && run != u.LastRun() {
 		return record.JobRun{}
 	}
 	return run
 }
 
-// isDone reports whether a service has succeeded, and must not start.
+// isDone reports whether a service has succeeded or is superseded, and must not start.
 func (js *jobs) isDone(u desiredUnit) bool {
 	if !hasEndings(u) || u.DesiredState != record.Launched {
 		return false
 	}
 	run := js.job(u).run
-	return run.Result == record.JobSucceeded && run.Machine == js.machine
+	hasSucceededHere := run.Result == record.JobSucceeded && run.Machine == js.machine
+	return hasSucceededHere || u.original().IsSuperseded()
+}
+
+// prepareEnding comes before the start of a service. It records that a new file begins, if that supersedes another one.
+func (js *jobs) prepareEnding(ctx context.Context, u desiredUnit) error {
+	// A recovery may have changed the runs, and the cache gets the changes of moves and units in any order.
+	isRecovering := u.Move != nil && u.Move.IsRecovery()
+	if js.alone || !hasEndings(u) || !isRecovering && !supersedesOnStart(u.original()) {
+		return nil
+	}
+	now, err := js.registry.Unit(ctx, u.Name)
+	switch {
+	case err != nil:
+		return err
+	case now.Hash != u.stored, now.Created != u.Created, now.IsSuperseded():
+		return errors.New("the unit has changed")
+	case !supersedesOnStart(now):
+		return nil
+	}
+	run := js.newRun(u, record.JobBegun, time.Now())
+	if err := js.registry.SetRun(ctx, now, run); err != nil {
+		return err
+	}
+	j := js.job(u)
+	j.run = run
+	j.recorded = run
+	return nil
+}
+
+// supersedesOnStart reports whether a service is about to follow another file that has ended well.
+func supersedesOnStart(u record.Unit) bool {
+	isServer := u.RunOf(u.Hash).Result == record.JobWorked
+	return !isServer && u.LastRun().Hash != u.Hash.String() && slices.ContainsFunc(u.Runs, hasEndedWell)
+}
+
+// forStateFile returns a unit for a boot without a quorum. That file keeps only a success, so a superseded job gets one.
+func forStateFile(u desiredUnit, machine string) record.Unit {
+	saved := u.original()
+	if saved.IsSuperseded() {
+		saved.Runs = []record.JobRun{{Machine: machine, Hash: u.stored.String(), Result: record.JobSucceeded}}
+	}
+	return saved
 }
 
 // release lets a service that is done run again.
@@ -125,8 +171,13 @@ func (js *jobs) hasWorked(u desiredUnit) bool {
 	return !hasEndings(u) || js.job(u).run.Result == record.JobWorked
 }
 
-// hasSucceeded is like hasWorked, for a service that has once ended well, and now runs again.
+// hasSucceeded is like hasWorked, for a service that has once ended well, and now runs again. So has a job that a
+// rollback brings back, although its run may have gone with other data.
 func hasSucceeded(u desiredUnit) bool {
-	result := u.RunOf(u.stored).Result
-	return hasEndings(u) && (result == record.JobSucceeded || result == record.JobReleased)
+	isBack := u.Profile.Oneshot && release.IsUndone(u.Unit)
+	return hasEndings(u) && (hasEndedWell(u.RunOf(u.stored)) || isBack)
+}
+
+func hasEndedWell(run record.JobRun) bool {
+	return run.Result == record.JobSucceeded || run.Result == record.JobReleased
 }

@@ -158,6 +158,9 @@ func storeRun(ctx context.Context, reg *recordstore.Registry, u desiredUnit, run
 	isOutdated := now.Machine != run.Machine && now.LastRun().Started.After(run.Started)
 	if claim := now.RunOf(u.stored); u.Options.Once {
 		isOutdated = claim.Machine != run.Machine || claim.Result == record.JobSucceeded
+	} else if run.Result == record.JobReleased { // a superseded job must stay so
+		last := now.LastRun()
+		isOutdated = isOutdated || last.Hash != run.Hash || last.SupersededBy != 0
 	}
 	if isOutdated || now.Created != u.Created {
 		return nil

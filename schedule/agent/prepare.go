@@ -208,6 +208,11 @@ func (r *reconciler) provide(ctx context.Context, c *candidate) error {
 	if err := errors.Join(r.jobs.restoreStamp(u), r.jobs.prepareOnce(ctx, u)); err != nil {
 		return err
 	}
+	if c.op == start {
+		if err := r.jobs.prepareEnding(ctx, u); err != nil {
+			return err
+		}
+	}
 	r.remember(u, c.secrets.values, images)
 	return nil
 }

@@ -124,7 +124,8 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 			delete(r.retries, name)
 		}
 		if isRequested && r.jobs.isDone(u) {
-			isRequested = h.seen || u.original().MayRunOnce() // an earlier agent may have served the request
+			isNew := h.seen || u.original().MayRunOnce() // an earlier agent may have served the request
+			isRequested = isNew && !u.original().IsSuperseded()
 		}
 		if isRequested && hasEndings(u) {
 			r.jobs.job(u).release()

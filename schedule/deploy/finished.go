@@ -14,6 +14,8 @@ import (
 //
 //   - A service that waits for a service that starts or changes, or for which such a service waits.
 //   - A service that is not known as a job, and has run for over five seconds. It may be a server that was shut down.
+//
+// A plan starts no superseded service, see [record.Unit.IsSuperseded].
 func (p *Plan) repeatFinished(units []record.Unit, status api.Status) {
 	hasChange := func(u record.Unit) bool {
 		return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Unit == u.Name })
@@ -24,7 +26,7 @@ func (p *Plan) repeatFinished(units []record.Unit, status api.Status) {
 	isDue := func(u record.Unit) bool {
 		s := status.Units[u.Name]
 		isDone := u.Profile.Compose.MayEnd && s.Verdict.Kind == record.Finished
-		if !isDone || u.DesiredState != record.Launched || hasChange(u) {
+		if !isDone || s.Verdict.Cause == record.CauseSuperseded || u.DesiredState != record.Launched || hasChange(u) {
 			return false
 		}
 		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.DefaultGrace

@@ -65,6 +65,9 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 		if m.Supplies && u.Profile.NeedsSupply() && !u.IsSupplied(machine) { // data must not bind a unit that cannot start there
 			continue
 		}
+		if err := l.reg.ReleaseJobs(ctx, l.layout, name); err != nil {
+			return err
+		}
 		if err := l.reg.RecordVolumes(ctx, l.layout, name, machine); err != nil {
 			return err
 		}

@@ -143,6 +143,9 @@ func (r *releases) send(ctx context.Context, run *releaseRun) error {
 			err = r.take(ctx, run, s)
 		}
 	}
+	if err == nil {
+		err = r.reg.AdjustRuns(ctx, run.History, run.units)
+	}
 	if err != nil || names == nil {
 		return err
 	}

@@ -22,6 +22,9 @@ type JobRun struct {
 	Successor string `json:"successor,omitempty"`
 	// Due is the first time of a timer's OnCalendar= after Started. It is zero if there is none, or if it is unknown.
 	Due time.Time `json:"due,omitzero"`
+	// SupersededBy is the later release from which a rollback has brought the file back, if no later run of the unit
+	// tells of it. The result is then a success, even if the file has never run.
+	SupersededBy int `json:"supersededBy,omitempty"`
 }
 
 // Results of a JobRun.
@@ -29,6 +32,7 @@ const (
 	JobClaimed     = "claimed"  // the machine has the right to run a job with Once=yes
 	JobReleased    = "released" // it has given up that right without a run
 	JobRunning     = "running"
+	JobBegun       = "begun" // a Compose service has started with a new file, and no success is known
 	JobSucceeded   = "success"
 	JobInterrupted = "interrupted" // the job was stopped, or its machine was lost
 	JobWorked      = "worked"      // a Compose service has been healthy, or has run for long
@@ -52,6 +56,42 @@ func (u Unit) RunOf(file unit.Hash) JobRun {
 		return u.Runs[i]
 	}
 	return JobRun{}
+}
+
+// longestUndeclaredRun is the time after which a Compose service may be a server, unless another one waits for its end.
+const longestUndeclaredRun = 10 * time.Minute
+
+// CauseSuperseded is the cause of the verdict Finished for a Compose service for which [Unit.IsSuperseded] is true.
+const CauseSuperseded Cause = "superseded"
+
+// IsSuperseded reports whether a job has an earlier file back, while its data has the [Mark] of a later one. Such a job
+// is done on each machine: many tools refuse a schema that is newer than they are, and others take it back.
+//
+// This ends with an update of the job, and with data that lacks the later run. A run that has failed counts, because
+// it may have done a part of its work.
+func (u Unit) IsSuperseded() bool {
+	run := u.RunOf(u.Hash)
+	hasLaterRun := run != u.LastRun() && !u.hasFileFromUpdate()
+	switch {
+	case !hasLaterRun && run.SupersededBy == 0:
+		return false
+	case u.Options.Once:
+		return run.Result == JobSucceeded
+	case !u.Profile.Compose.MayEnd:
+		return false
+	case u.Profile.Oneshot:
+		return run.Result == JobSucceeded || run.Result == JobReleased
+	}
+	return run.Result == JobSucceeded && run.Finished.Sub(run.Started) < longestUndeclaredRun
+}
+
+// hasFileFromUpdate reports whether a rollout has brought the present file, and was no way back.
+func (u Unit) hasFileFromUpdate() bool {
+	r := u.Rollout
+	if r == nil || r.State == RolloutFailed || r.Stored.IsUndo {
+		return false
+	}
+	return r.New == u.Hash && r.Old != r.New
 }
 
 // MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
@@ -86,11 +126,15 @@ func (n NextRun) String() string {
 	return text
 }
 
-// judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.
+// judgeOnce corrects the verdict on a job that is down, and that has Once=yes or is superseded. Its run may have been
+// elsewhere.
 func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
 	// Each start of a unit that requires the job also starts the job, whose condition then skips it.
 	willSkip := s.Hash == u.Hash && (s.Sub == "condition" || s.Pending && s.Active == "inactive")
 	switch run := u.RunOf(u.Hash); {
+	case !u.Options.Once && v.Kind == Finished && u.IsSuperseded():
+		detail := "a later release has run on its data; to run it anyway: fleetctl run " + u.Name
+		return Verdict{Kind: Finished, Cause: CauseSuperseded, Reason: "counts as finished", Detail: detail}
 	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
 		return Verdict{Kind: Finished}
 	case u.Options.Once && v.Kind == Finished && run.IsOpen(): // a loss of the machine would still make it an interrupted one

@@ -8,7 +8,7 @@ package record
 type Mark struct {
 	// Releases has the newest release of each application that has run on the data.
 	Releases map[ApplicationName]int `json:"releases,omitempty"`
-	// Runs are of the jobs with Once=yes, and of the Compose services that end.
+	// Runs are of the jobs with Once=yes, and of the Compose services that end. Those of one job are latest first.
 	Runs []MarkedRun `json:"runs,omitempty"`
 }
 

@@ -38,8 +38,7 @@ func Next(last record.Mark, data record.VolumeGroup, units []record.Unit, histor
 		for _, run := range job.Runs {
 			earlier, _ := find(last, job.Name, run.Hash)
 			hasSucceeded := run.Result == record.JobSucceeded || earlier.Succeeded
-			hasBegun := job.Options.Once && run.Result != record.JobClaimed && run.Result != record.JobReleased
-			if hasSucceeded || hasBegun {
+			if hasSucceeded || hasBegun(job, run) {
 				next.Runs = append(next.Runs, record.MarkedRun{Unit: job.Name, Hash: run.Hash, Succeeded: hasSucceeded})
 			}
 		}
@@ -52,6 +51,14 @@ func Next(last record.Mark, data record.VolumeGroup, units []record.Unit, histor
 	return next
 }
 
+// hasBegun reports whether a run may have changed the data. A Compose service is released only after a success.
+func hasBegun(job record.Unit, run record.JobRun) bool {
+	if job.Options.Once {
+		return run.Result != record.JobClaimed && run.Result != record.JobReleased
+	}
+	return run.Result != record.JobWorked
+}
+
 // Began returns the mark of data on which a release is about to run with a new file.
 func Began(m record.Mark, application record.ApplicationName, number int) record.Mark {
 	m.Releases = maps.Collect(maps.All(m.Releases))
@@ -59,10 +66,9 @@ func Began(m record.Mark, application record.ApplicationName, number int) record
 	return m
 }
 
-// Equal ignores the order of the runs.
+// Equal also compares the order of the runs, because it tells which file is the later one.
 func Equal(a, b record.Mark) bool {
-	isMissing := func(run record.MarkedRun) bool { return !slices.Contains(b.Runs, run) }
-	return maps.Equal(a.Releases, b.Releases) && len(a.Runs) == len(b.Runs) && !slices.ContainsFunc(a.Runs, isMissing)
+	return maps.Equal(a.Releases, b.Releases) && slices.Equal(a.Runs, b.Runs)
 }
 
 func find(m record.Mark, name, hash string) (record.MarkedRun, bool) {

@@ -129,6 +129,21 @@ func (us Units) replacedVolumes(job record.Unit, m record.Move) []string {
 	return replaced
 }
 
+// replacesAllData reports whether a recovery is known to leave a job no other data. That is never so by rule 2: the job
+// may work on a database outside the cluster.
+func (us Units) replacesAllData(job record.Unit, m record.Move) bool {
+	replaced, others := split(us.withDependencies(job), m)
+	return replaced != nil && others == nil
+}
+
+// DataOf returns the names of the volumes on which a job works by rule 1.
+func (us Units) DataOf(job record.Unit) (names []string) {
+	for _, u := range us.withDependencies(job) {
+		names = append(names, written(u)...)
+	}
+	return names
+}
+
 // JobsOn returns the names of the jobs that work on the data that a recovery replaces.
 func (us Units) JobsOn(m record.Move) (names []string) {
 	for _, u := range us.all {

@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/datamark"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -78,6 +79,114 @@ func (r *Registry) setRuns(ctx context.Context, u record.Unit, next jobRuns) (er
 	return err
 }
 
+// AdjustRuns completes what [record.Unit.IsSuperseded] reads, once the units of the present release have been sent:
+//
+//   - A job that goes back is superseded, also if its own runs do not tell that. The later release may have had another
+//     unit in its place, or the file may name its images anew.
+//   - A Compose service runs again if an update gives it an earlier file.
+func (r *Registry) AdjustRuns(ctx context.Context, h release.History, units []record.Unit) error {
+	e := h.Present()
+	later := h.LaterOnData()
+	var previous release.Content
+	if later != 0 {
+		var err error
+		if previous, err = r.Content(ctx, h.Numbered(e.Number-1)); err != nil {
+			return err
+		}
+	}
+	steps := map[string]release.Step{}
+	for _, s := range e.Work.Steps {
+		steps[s.Unit] = s
+	}
+	for _, job := range units {
+		s := steps[job.Name]
+		isLeftOut := previous.Member(job.Name).Name == ""
+		var err error
+		switch {
+		case !datamark.IsJob(job):
+		case later != 0 && (s.IsNewFile || isLeftOut):
+			err = r.supersede(ctx, job, later, isLeftOut)
+		case !e.Cause.GoesBack() && s.IsNewFile && !job.Options.Once:
+			err = r.dropSupersededRun(ctx, job, s)
+		}
+		if err = ignoreMissingUnit(err); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// supersede lets the file of a job count as done. A success needs that only if the later release has left the unit out:
+// otherwise the runs tell whether a later file has begun.
+func (r *Registry) supersede(ctx context.Context, job record.Unit, later int, isLeftOut bool) error {
+	u, err := r.Unit(ctx, job.Name)
+	if err != nil {
+		return err
+	}
+	run := u.RunOf(job.Hash)
+	hasSucceeded := run.Result == record.JobSucceeded || run.Result == record.JobReleased && !job.Options.Once
+	mayBeServer := !job.Profile.Oneshot && run.Result != record.JobSucceeded
+	if hasSucceeded && !isLeftOut || mayBeServer {
+		return nil
+	}
+	run.Hash = job.Hash.String()
+	run.Result = record.JobSucceeded
+	run.SupersededBy = later
+	runs := slices.Clone(u.Runs)
+	if at := slices.IndexFunc(runs, func(old record.JobRun) bool { return old.Hash == run.Hash }); at >= 0 {
+		runs[at] = run
+	} else {
+		runs = append(runs[:min(len(runs), maxRuns-1)], run)
+	}
+	return r.setRuns(ctx, u, jobRuns{Runs: runs})
+}
+
+func (r *Registry) dropSupersededRun(ctx context.Context, job record.Unit, s release.Step) error {
+	u, err := r.Unit(ctx, job.Name)
+	job.Runs = u.Runs
+	keepsItsFile := s.Verb == record.Replace && u.Hash == job.Hash // the step only ends the rollout of another one
+	if err != nil || keepsItsFile || !job.IsSuperseded() {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(u.Runs), func(run record.JobRun) bool { return run.Hash == job.Hash.String() })
+	return r.setRuns(ctx, u, jobRuns{Runs: others})
+}
+
+// ReleaseJobs comes before RecordVolumes. It lets the superseded Compose services run whose data is about to begin
+// empty with that unit, as after ForgetVolume. The new volume of a rollout does not count: the old one may come back.
+func (r *Registry) ReleaseJobs(ctx context.Context, l *layout.Layout, name string) (err error) {
+	hasData := func(volume string) bool {
+		return slices.ContainsFunc(l.VolumesByName[volume], func(c record.Volume) bool { return !c.Forgotten })
+	}
+	m := l.Members[name]
+	if m == nil || m.RollingOut() {
+		return nil
+	}
+	written := release.WrittenData(m.Unit)
+	if len(written) == 0 || slices.ContainsFunc(written, hasData) {
+		return nil
+	}
+	for _, job := range l.Sorted {
+		if len(job.Runs) == 0 || job.Options.Once || !job.IsSuperseded() {
+			continue
+		}
+		data := datamark.NewUnits(unitsOf(l)).DataOf(job.Unit)
+		usesTheUnit := slices.ContainsFunc(data, func(volume string) bool { return slices.Contains(written, volume) })
+		if usesTheUnit && !slices.ContainsFunc(data, hasData) {
+			released := record.JobRun{Machine: job.Machine, Hash: job.Hash.String(), Result: record.JobReleased}
+			err = errors.Join(err, about("runs of unit "+job.Name, r.setRuns(ctx, job.Unit, jobRuns{Runs: []record.JobRun{released}})))
+		}
+	}
+	return err
+}
+
+func unitsOf(l *layout.Layout) (units []record.Unit) {
+	for _, u := range l.Sorted {
+		units = append(units, u.Unit)
+	}
+	return units
+}
+
 // SettleRuns gives the jobs the runs that the data of a recovery has, see record.Mark. The units of the move must not
 // have started on that data. SwitchVolumes does this itself, except for volumes outside the pool that stay on their machine.
 func (r *Registry) SettleRuns(ctx context.Context, m record.Move) error {
@@ -94,11 +203,7 @@ func (r *Registry) settleBeforeSwitch(ctx context.Context, l *layout.Layout, m r
 	if _, err := r.CurrentMove(ctx, m); err != nil {
 		return err
 	}
-	var units []record.Unit
-	for _, u := range l.Sorted {
-		units = append(units, u.Unit)
-	}
-	return r.settleRuns(ctx, units, m, datamark.IsJob)
+	return r.settleRuns(ctx, unitsOf(l), m, datamark.IsJob)
 }
 
 func (r *Registry) settleRuns(ctx context.Context, units []record.Unit, m record.Move, isSelected func(record.Unit) bool) (err error) {

@@ -49,6 +49,16 @@ func (e Entry) MustNotReturn() bool {
 	return e.Cause == record.ByFailure || e.WithData && e.HasReached(record.ReleaseClearing)
 }
 
+// LaterOnData returns the Origin of a later release whose work the present one leaves on the data as it goes back, or 0.
+func (h History) LaterOnData() int {
+	e := h.Present()
+	later := max(h.Origin(e.Base), h.Origin(e.Number-1)) // an overtaken release may have reached the data
+	if !e.Cause.GoesBack() || e.WithData || later <= h.Origin(e.Number) {
+		return 0
+	}
+	return later
+}
+
 // Upgraded returns the sorted names of the present units that work on their data with an image that the target lacks.
 // The earlier image may not understand that data any more. A service counts only if all its instances have got so far.
 func Upgraded(present, target []Version) (names []string) {
