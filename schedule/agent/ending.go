@@ -58,7 +58,8 @@ func (js *jobs) isDone(u desiredUnit) bool {
 func (js *jobs) prepareEnding(ctx context.Context, u desiredUnit) error {
 	// A recovery may have changed the runs, and the cache gets the changes of moves and units in any order.
 	isRecovering := u.Move != nil && u.Move.IsRecovery()
-	if js.alone || !hasEndings(u) || !isRecovering && !supersedesOnStart(u.original()) {
+	needsStore := isRecovering || supersedesOnStart(u.original())
+	if js.alone || !hasEndings(u) || !needsStore {
 		return nil
 	}
 	now, err := js.registry.Unit(ctx, u.Name)
@@ -174,8 +175,11 @@ func (js *jobs) hasWorked(u desiredUnit) bool {
 // hasSucceeded is like hasWorked, for a service that has once ended well, and now runs again. So has a job that a
 // rollback brings back, although its run may have gone with other data.
 func hasSucceeded(u desiredUnit) bool {
+	if !hasEndings(u) {
+		return false
+	}
 	isBack := u.Profile.Oneshot && release.IsUndone(u.Unit)
-	return hasEndings(u) && (hasEndedWell(u.RunOf(u.stored)) || isBack)
+	return hasEndedWell(u.RunOf(u.stored)) || isBack
 }
 
 func hasEndedWell(run record.JobRun) bool {

@@ -25,8 +25,11 @@ func (p *Plan) repeatFinished(units []record.Unit, status api.Status) {
 	}
 	isDue := func(u record.Unit) bool {
 		s := status.Units[u.Name]
+		if s.Verdict.Cause == record.CauseSuperseded {
+			return false
+		}
 		isDone := u.Profile.Compose.MayEnd && s.Verdict.Kind == record.Finished
-		if !isDone || s.Verdict.Cause == record.CauseSuperseded || u.DesiredState != record.Launched || hasChange(u) {
+		if !isDone || u.DesiredState != record.Launched || hasChange(u) {
 			return false
 		}
 		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.DefaultGrace

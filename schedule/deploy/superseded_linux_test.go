@@ -298,7 +298,7 @@ func TestAnUpdateEndsTheSkip(t *testing.T) {
 		s.ok(s.rollBack(deploy.RollbackOptions{}))
 		status, err := s.client.Status(s.Context())
 		s.ok(err)
-		s.want(status.Units["shop-migrate.container"].Verdict, "counts as finished: .*fleetctl run shop-migrate.container")
+		s.want(status.Units["shop-migrate.container"].Verdict.Cause, "superseded")
 		plan, err := deploy.NewPlan(s.Context(), s.client, s.project(s.text(1, "Check=1", "Check=2")), deploy.PlanOptions{})
 		s.ok(err)
 		s.want(plan.Changes, `\[replace shop-db.container\]`)
@@ -327,6 +327,15 @@ func TestAnApplyOfAnEarlierFileRunsItsJob(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTheRolloutOfAnEarlierFileRunsItsJobWithoutARelease(t *testing.T) {
+	simulateRevisions(t, revisedShop{dbOptions: inThePool}, func(s *revisedShop) {
+		first := s.migration()
+		s.ok(s.revise(1, "job1", "other"))
+		s.ok(s.reg.RollOut(s.Context(), first.Name, first.File))
+		s.wantAfter("the rollout", "1 serves after [1 1 1]")
+	})
 }
 
 func TestAJobThatNoLaterFileHasFollowedIsNotSkipped(t *testing.T) {

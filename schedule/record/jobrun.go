@@ -133,8 +133,7 @@ func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
 	willSkip := s.Hash == u.Hash && (s.Sub == "condition" || s.Pending && s.Active == "inactive")
 	switch run := u.RunOf(u.Hash); {
 	case !u.Options.Once && v.Kind == Finished && u.IsSuperseded():
-		detail := "a later release has run on its data; to run it anyway: fleetctl run " + u.Name
-		return Verdict{Kind: Finished, Cause: CauseSuperseded, Reason: "counts as finished", Detail: detail}
+		return Verdict{Kind: Finished, Cause: CauseSuperseded}
 	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
 		return Verdict{Kind: Finished}
 	case u.Options.Once && v.Kind == Finished && run.IsOpen(): // a loss of the machine would still make it an interrupted one

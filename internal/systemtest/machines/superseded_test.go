@@ -21,8 +21,7 @@ $ chmod -R a+rX shop && fleetctl apply shop`+state+`^version 1, revision 001, ru
 $ cp -r next/revisions shop && sed -i 's/version 1/version 2/' shop/cgi-bin/state.sh && fleetctl apply shop`+state+`^version 2, revision 002, runs 2$
 $ fleetctl rollback shop`+oldState+`
 $ fleetctl restart shop`+oldState+`
-$ fleetctl start shop-migrate.container && fleetctl status shop-migrate.container; true
-a later release has run on its data`+oldState)
+$ fleetctl start shop`+oldState)
 
 	home := r.indexOf("shop-db")
 	other := r.machines[(home+1)%3]

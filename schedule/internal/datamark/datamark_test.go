@@ -132,6 +132,33 @@ func TestTheRunsFollowTheMarkWhateverTheirTimes(t *testing.T) {
 	}
 }
 
+func TestAnOldServiceStaysDoneUnlessAllItsDataLacksTheLaterRun(t *testing.T) {
+	const service = "[Container]\nImage=job\n[Service]\nType=oneshot\n[X-Compose]\nService=migrate\nMayEnd=yes\n[Unit]\n"
+	for name, c := range map[string]struct {
+		links       string
+		hasLaterRun bool // on the restored data, where it has only begun
+		want        string
+	}{
+		"its only data":                  {links: "After=db.service", want: "released"},
+		"in the middle of the later run": {links: "After=db.service", hasLaterRun: true, want: "begun success"},
+		"a part of its data":             {links: "After=db.service web.service", want: "begun success"},
+		"perhaps not its data":           {want: "begun success"},
+	} {
+		units := shop(t, "")
+		units[0] = unitOf(t, "migrate.container", service+c.links+"\n")
+		job := &units[0]
+		job.Runs = []record.JobRun{{Hash: "later", Result: record.JobSucceeded}, {Hash: job.Hash.String(), Result: record.JobSucceeded}}
+		var mark record.Mark
+		if c.hasLaterRun {
+			mark.Runs = []record.MarkedRun{{Unit: job.Name, Hash: "later"}}
+		}
+		mark.Runs = append(mark.Runs, record.MarkedRun{Unit: job.Name, Hash: job.Hash.String(), Succeeded: true})
+		if got := resultsOf(datamark.NewUnits(units).Runs(*job, restoreOf("rows", "db.container", &mark))); got != c.want {
+			t.Errorf("%s: got the runs %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestDataWithoutAMarkHasTheRunsFromBeforeItsTime(t *testing.T) {
 	for offset, want := range map[time.Duration]string{-5 * time.Second: "success", 5 * time.Second: ""} {
 		units := shop(t, "Requires=db.service")

@@ -116,8 +116,10 @@ func allHave(m record.Move, volumes []string, job record.Unit, run record.JobRun
 func has(m record.Move, volume string, job record.Unit, run record.JobRun) bool {
 	if mark, isMarked := markOf(m, volume); isMarked {
 		marked, hasBegun := find(mark, job.Name, run.Hash)
-		hasLaterRelease := run.SupersededBy != 0 && mark.Releases[job.Application] >= run.SupersededBy
-		return marked.Succeeded || hasBegun && run.Result != record.JobSucceeded || hasLaterRelease
+		if run.SupersededBy != 0 && mark.Releases[job.Application] >= run.SupersededBy {
+			return true
+		}
+		return marked.Succeeded || hasBegun && run.Result != record.JobSucceeded
 	}
 	// Data of version 0.4.0 has only its time.
 	switch {

@@ -101,10 +101,11 @@ func (r *Registry) AdjustRuns(ctx context.Context, h release.History, units []re
 	for _, job := range units {
 		s := steps[job.Name]
 		isLeftOut := previous.Member(job.Name).Name == ""
+		isEarlier := s.IsNewFile || isLeftOut
 		var err error
 		switch {
 		case !datamark.IsJob(job):
-		case later != 0 && (s.IsNewFile || isLeftOut):
+		case later != 0 && isEarlier:
 			err = r.supersede(ctx, job, later, isLeftOut)
 		case !e.Cause.GoesBack() && s.IsNewFile && !job.Options.Once:
 			err = r.dropSupersededRun(ctx, job, s)
@@ -124,9 +125,13 @@ func (r *Registry) supersede(ctx context.Context, job record.Unit, later int, is
 		return err
 	}
 	run := u.RunOf(job.Hash)
-	hasSucceeded := run.Result == record.JobSucceeded || run.Result == record.JobReleased && !job.Options.Once
-	mayBeServer := !job.Profile.Oneshot && run.Result != record.JobSucceeded
-	if hasSucceeded && !isLeftOut || mayBeServer {
+	hasSucceeded := run.Result == record.JobSucceeded
+	hasSucceededBefore := run.Result == record.JobReleased && !job.Options.Once
+	switch {
+	case !hasSucceeded && !job.Profile.Oneshot: // it may be a server
+		return nil
+	case isLeftOut:
+	case hasSucceeded, hasSucceededBefore:
 		return nil
 	}
 	run.Hash = job.Hash.String()
