@@ -89,7 +89,28 @@ func StartAll(ctx context.Context, c *api.Client, selections []Selection, o Cont
 	if err != nil {
 		return err
 	}
+	if err := ct.checkOldJobs(ctx); err != nil {
+		return err
+	}
 	return ct.start(ctx, launch, load)
+}
+
+// checkOldJobs refuses a name that means only a superseded job, because its start would do nothing.
+func (ct *control) checkOldJobs(ctx context.Context) error {
+	for _, s := range ct.selections {
+		units := ct.unitsOf(s)
+		if s.Kind != KindUnit && s.Kind != KindService || !units[0].Profile.Compose.MayEnd {
+			continue
+		}
+		status, err := ct.client.Status(ctx)
+		if err != nil {
+			return fmt.Errorf("read the status: %w", err)
+		}
+		if name := units[0].Name; status.Units[name].Verdict.Cause == record.CauseSuperseded {
+			return fmt.Errorf("%[1]s is done, because a later release has run on its data. To run it anyway: fleetctl run %[1]s", name)
+		}
+	}
+	return nil
 }
 
 // RestartAll starts the stopped ones among the units of [StartAll]. It then restarts the others one by one, each after

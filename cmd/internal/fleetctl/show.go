@@ -187,7 +187,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 }
 
 func showRun(ctx context.Context, a *app, run record.JobRun) {
-	if run.Result == "" || run.Result == record.JobWorked {
+	if run.Result == "" || run.Result == record.JobWorked || run.Machine == "" {
 		return
 	}
 	text := run.Result + " on " + a.machineName(ctx, run.Machine, false)
@@ -220,7 +220,9 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 		active += " since " + s.Since.Local().Format("Mon 2006-01-02 15:04:05 MST")
 	}
 	a.say("   Active: %s", active)
-	if v.Reason != "" {
+	if v.Cause == record.CauseSuperseded {
+		a.say("  Verdict: %s: a later release has run on its data; to run it anyway: fleetctl run %s", v.Kind, u.Name)
+	} else if v.Reason != "" {
 		a.say("  Verdict: %s: it %s", v.Kind, v)
 	} else if v.Kind != "" {
 		a.say("  Verdict: %s", v.Kind)
