@@ -23,7 +23,7 @@ import (
 //  3. When the faults have ended, all units run without a person, and then nothing moves.
 //  4. A bad release goes back. A good one does not, unless a fault has stopped its units.
 //  5. The store keeps nothing of applications that are gone.
-//  6. The shop runs one whole release, on data that has had its migration.
+//  6. The shop runs one whole release, on data that has had its migration. No earlier migration runs on that data.
 //  7. While a quorum and a usable copy exist, the site answers again within Failover= and a minute.
 //  8. No other application gets the site or the data of the shop.
 //

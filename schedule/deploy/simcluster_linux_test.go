@@ -68,6 +68,10 @@ func (s *simulation) boot() (stop func()) {
 		s.hosts = map[string]*host{}
 		s.hit = map[string]string{}
 		s.onSuccess = s.migrateShop
+		s.onStart = func(u *modelUnit) {
+			s.migrate(u)
+			s.checkMigration(u)
+		}
 		s.outside = func(id string) outside { return window{s, id} }
 		for i := range s.size {
 			s.members = append(s.members, fmt.Sprint("m", i+1))

@@ -85,6 +85,16 @@ func (s *simulation) migrateShop(job *modelUnit) {
 	}
 }
 
+// checkMigration fails for a migration that starts on the data of a later version. The caller holds the lock.
+func (s *simulation) checkMigration(job *modelUnit) {
+	if job.get("Schema") == nil {
+		return
+	}
+	if t := s.disks[job.machine.id].at(shopRows); t != nil && len(t.Rows[schemaKey]) > versionOf(job.file) {
+		s.Errorf("the migration of version %d starts on data of version %d", versionOf(job.file), len(t.Rows[schemaKey]))
+	}
+}
+
 func applyFolder(ctx context.Context, c *api.Client, folder deploy.Folder) error {
 	plan, err := deploy.NewPlan(ctx, c, folder, deploy.PlanOptions{Prune: true})
 	if err != nil {
