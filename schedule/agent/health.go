@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -195,7 +196,7 @@ func atPrivateAddress(u record.Unit, private netip.Addr) string {
 func (h *healthChecks) checkServed(u record.Unit, private netip.Addr, check func(context.Context) error) func(context.Context) error {
 	var passed time.Time
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
-	isProxy := u.File.Value("X-Strake", "Command") == "https"
+	isProxy := layout.IsProxy(u)
 	isCompose := composefile.HasService(u.File)
 	dial := h.impatientDial()
 	var answers []answerCheck

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -162,7 +163,7 @@ func (s *snapshot) effectsOfStop(u *record.UnitSummary) []string {
 	}
 	others := s.dependents(u.Name)
 	stop := depends.PredictStop(s.Overview.Units, append([]string{u.Name}, others...))
-	if isProxy(*u) {
+	if layout.IsProxy(u.Unit) {
 		for _, other := range s.Overview.Units {
 			for _, route := range other.Options.Routes {
 				if route.Host != "" {
@@ -205,11 +206,6 @@ func (s *snapshot) effectsOfPause(names ...string) []string {
 		}
 	}
 	return sentence("Meanwhile, requests to these sites may wait or fail: ", sites)
-}
-
-// isProxy reports whether a unit serves HTTPS for all sites.
-func isProxy(u record.UnitSummary) bool {
-	return u.File != nil && u.File.Value("X-Strake", "Command") == "https"
 }
 
 func (s *snapshot) effectsOfDrain(id string) []string {

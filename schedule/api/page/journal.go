@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -56,7 +57,7 @@ func (s *snapshot) journalChoices(units []record.UnitSummary) (all []journalChoi
 
 // accessLogs returns a link for each name of an application, which searches the journal of the proxy.
 func (s *snapshot) accessLogs(a record.Application) (all []link) {
-	i := slices.IndexFunc(s.Overview.Units, isProxy)
+	i := slices.IndexFunc(s.Overview.Units, func(u record.UnitSummary) bool { return layout.IsProxy(u.Unit) })
 	for _, site := range a.Sites {
 		if i < 0 || site.Host == "" {
 			continue

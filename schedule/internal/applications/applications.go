@@ -122,7 +122,7 @@ type judge struct {
 func newJudge(v View) *judge {
 	j := &judge{View: v, layout: v.Overview.Layout, working: map[string][]string{}, losses: map[string]*loss{}}
 	for _, u := range v.Overview.Units {
-		if u.File != nil && u.File.Value("X-Strake", "Command") == "https" {
+		if layout.IsProxy(u.Unit) {
 			j.proxy = u
 		}
 		for _, verdict := range u.Verdicts {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -110,5 +111,5 @@ func ACMEInFile(u record.Unit) ACME {
 
 // IsProxy tells ProxyUnit from a user's unit with its name.
 func IsProxy(u record.Unit) bool {
-	return u.Name == ProxyUnit && u.File != nil && u.File.Value(deploy.OwnSection, "Command") == "https"
+	return u.Name == ProxyUnit && layout.IsProxy(u)
 }
