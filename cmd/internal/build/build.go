@@ -8,7 +8,7 @@ import (
 
 // release is the number of the release that this source is, or leads to. The build of the packages reads this
 // line. A test compares the changelog and the README with it.
-const release = "0.5.0"
+const release = "0.6.0"
 
 // Version returns the version in one word, for logs and the status. It is "0.4.0" for a build from the release's
 // tag, and if the Go tool recorded no commit. Each other build has its commit, as in "0.4.0+0663482a51b7".
