@@ -354,6 +354,7 @@ func (d dataDir) hash(name string) string {
 func (d dataDir) write(name string, s shipped) error {
 	o := s.Options()
 	o.Sync = true
+	o.Temp = ".new" // Runner.files is held
 	if err := d.RemoveAll(o.Temp); err != nil {
 		return err
 	}

@@ -408,8 +408,7 @@ func update(path string, text []byte) error {
 	if bytes.Equal(old, text) {
 		return nil
 	}
-	// Podman reads each file whose name ends in .json.
-	return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Sync: true, Temp: ".strake.tmp"})
+	return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Sync: true})
 }
 
 // names returns the networks that have a file in a directory.

@@ -132,7 +132,7 @@ func (m Mode) setsOwner() bool { return m.Owner != (Owner{}) && os.Geteuid() == 
 
 // Options returns the options for replacing a file with this mode.
 func (m Mode) Options() atomicfile.Options {
-	o := atomicfile.Options{Mode: m.Bits.Perm(), Temp: ".new"}
+	o := atomicfile.Options{Mode: m.Bits.Perm()}
 	if m.setsOwner() {
 		o.Owner = &atomicfile.Owner{UID: m.UID, GID: m.GID}
 	}
