@@ -207,7 +207,7 @@ var (
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. At each level it refuses
-// an invalid own image, which all machines would ignore.
+// an invalid own image, which all machines would ignore, and the lines of [File.CheckText].
 func CheckLevel(f *File, level int) error {
 	r := optionReader{file: f}
 	for _, option := range newOptions {
@@ -220,7 +220,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return cmp.Or(checkOwnImages(f), checkCopiesLevel(f, level))
+	return cmp.Or(f.CheckText(), checkOwnImages(f), checkCopiesLevel(f, level))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

@@ -86,6 +86,8 @@ func (x *index) read(s *source) *source {
 func (s *source) parse(text string) {
 	if s.File, s.Warnings, s.err = unit.Read(s.Type(), []byte(text)); s.err != nil {
 		s.err = faultAt(s.Path, 0, s.err)
+	} else if e, ok := errors.AsType[*unit.OptionError](s.File.CheckText()); ok {
+		s.err = faultAt(s.Path, e.Line, errors.New(e.Reason))
 	}
 }
 

@@ -3,6 +3,7 @@
 package systemd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
+	godbus "github.com/godbus/dbus/v5"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
@@ -22,7 +24,7 @@ import (
 // link to it, which systemd makes in its own directory.
 
 // Load implements [unit.Runner]. It refuses a unit if the machine already has a unit file with
-// this name that is not from the Runner.
+// this name that is not from the Runner, or if systemd could not parse the file.
 func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	r.files.Lock()
 	defer r.files.Unlock()
@@ -40,7 +42,7 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	}
 	var replaced, enabled, linked []string
 	for _, u := range changed {
-		err := unit.CheckName(u.Name)
+		err := cmp.Or(unit.CheckName(u.Name), checkFile(u.File))
 		if path := foreign[u.Name]; path != "" {
 			err = fmt.Errorf("this machine has another unit with this name: %s", path)
 		}
@@ -96,6 +98,14 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// checkFile leaves out the line number, because the file may be a generated one.
+func checkFile(f *unit.File) error {
+	if e, ok := errors.AsType[*unit.OptionError](f.CheckText()); ok {
+		return errors.New(e.Reason)
+	}
+	return nil
 }
 
 // needsReload reports whether systemd needs a daemon-reload to see the current files of the named
@@ -346,7 +356,7 @@ func (r *Runner) stoppedUnits() (stopped []string, areAll bool) {
 }
 
 // removeStopped completes Unload by removing the units that have stopped. If systemd returns an
-// error, the removal is retried after the next change of any unit.
+// error for a unit, its removal is retried after the next change of any unit.
 func (r *Runner) removeStopped(ctx context.Context) {
 	r.files.Lock()
 	defer r.files.Unlock()
@@ -357,8 +367,13 @@ func (r *Runner) removeStopped(ctx context.Context) {
 	r.linksChanged = time.Now()
 	b := r.connection()
 	if _, err := b.DisableUnitFilesContext(ctx, stopped, true); err != nil {
-		r.log.Warn("unloading units failed", "units", stopped, "err", err)
-		return
+		stopped = slices.DeleteFunc(stopped, func(name string) bool {
+			err := r.disableAlone(ctx, b, name)
+			if err != nil {
+				r.log.Warn("unloading a unit failed", "unit", name, "err", err)
+			}
+			return err != nil
+		})
 	}
 	for _, name := range stopped {
 		if err := os.Remove(r.path(name)); err != nil {
@@ -372,4 +387,23 @@ func (r *Runner) removeStopped(ctx context.Context) {
 		delete(r.units, name)
 		r.states.Remove(name)
 	}
+}
+
+// disableAlone removes the links to one unit. systemd parses the file for that, so a file that it rejects gets
+// an empty one in its place.
+func (r *Runner) disableAlone(ctx context.Context, b *bus, name string) error {
+	_, err := b.DisableUnitFilesContext(ctx, []string{name}, true)
+	if _, isRefusal := errors.AsType[godbus.Error](err); !isRefusal {
+		return err
+	}
+	r.mu.Lock()
+	if u := r.units[name]; u != nil {
+		u.hash = unit.Hash{} // a Load must write the file again
+	}
+	r.mu.Unlock()
+	if err := writeFile(r.path(name), "[Unit]\n"); err != nil {
+		return err
+	}
+	_, err = b.DisableUnitFilesContext(ctx, []string{name}, true)
+	return err
 }
