@@ -37,6 +37,8 @@ var valid = []struct {
 	{"TZ=utc @yearly", "*-01-01 00:00:00 UTC", false},
 	{"*:*/20", "*-*-* *:00,20,40:00 UTC", false},
 	{"03:00", "*-*-* 03:00:00 UTC", true},
+	{"0 3 * * * Asia/Calcutta", "*-*-* 03:00:00 Asia/Kolkata", false},
+	{"TZ=US/Eastern 0 4 * * *", "*-*-* 04:00:00 America/New_York", false},
 	{"02:30 Europe/Berlin", "*-*-* 02:30:00 Europe/Berlin", true},
 	{"*:0/30 Europe/Berlin", "*-*-* *:00,30:00 Europe/Berlin", true},
 	{"Mon *-*-* 4:00", "Mon *-*-* 04:00:00 UTC", true},

@@ -13,7 +13,7 @@ import (
 
 // Parse reads the notation of crontab(5), such as "0 3 * * mon-fri", or that of systemd.time(7), such as
 // "Mon..Fri 03:00". A zone such as Europe/Berlin may follow, or stand in front as CRON_TZ=ZONE or TZ=ZONE. Without one,
-// the given zone counts.
+// the given zone counts. A zone with a former name, such as US/Eastern, gets its present one.
 func Parse(text string, zone *time.Location) (Schedule, error) {
 	words, zone, err := cutZone(strings.Fields(text), zone)
 	if err != nil {
@@ -79,7 +79,7 @@ func cutZone(words []string, usual *time.Location) ([]string, *time.Location, er
 	}
 	isLower := func(part string) bool { return part[0] >= 'a' } // only the disk of a Mac would find such a name
 	if zoneName.MatchString(names[0]) && !slices.ContainsFunc(strings.Split(names[0], "/"), isLower) {
-		if zone, err := time.LoadLocation(names[0]); err == nil {
+		if zone, err := time.LoadLocation(cmp.Or(presentNames[names[0]], names[0])); err == nil {
 			return words, zone, nil
 		}
 	}
