@@ -24,7 +24,7 @@ import (
 // link to it, which systemd makes in its own directory.
 
 // Load implements [unit.Runner]. It refuses a unit if the machine already has a unit file with
-// this name that is not from the Runner, or if systemd could not parse the file.
+// this name that is not from the Runner, or if systemd could not parse the file, or a time of a timer.
 func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	r.files.Lock()
 	defer r.files.Unlock()
@@ -42,7 +42,7 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	}
 	var replaced, enabled, linked []string
 	for _, u := range changed {
-		err := cmp.Or(unit.CheckName(u.Name), checkFile(u.File))
+		err := cmp.Or(unit.CheckName(u.Name), checkFile(u.File), r.checkTimer(ctx, u))
 		if path := foreign[u.Name]; path != "" {
 			err = fmt.Errorf("this machine has another unit with this name: %s", path)
 		}
