@@ -106,3 +106,21 @@ func (f *File) SplitFiles() (*File, map[string]string) {
 	}
 	return rest, files
 }
+
+// overwriteSection is added by a plan, which compares units without it.
+const overwriteSection = "X-Overwrite"
+
+// Overwrites reports whether a deploy of f may replace the files that a container has made or changed.
+func (f *File) Overwrites() bool { return f.Value(overwriteSection, "Files") == "yes" }
+
+// WithOverwrite returns a file with the given result of [File.Overwrites].
+func (f *File) WithOverwrite(overwrites bool) *File {
+	if f.Overwrites() == overwrites {
+		return f
+	}
+	options := slices.DeleteFunc(f.Options(), func(o Option) bool { return o.Section == overwriteSection })
+	if overwrites { // first, so that the additions at the end can change without a new order
+		options = slices.Insert(options, 0, Option{Section: overwriteSection, Name: "Files", Value: "yes"})
+	}
+	return &File{options: options}
+}

@@ -69,4 +69,7 @@ type VolumePresence struct {
 	Mark string `json:"mark,omitempty"`
 	// Disk is the innermost mount point above a missing path.
 	Disk string `json:"disk,omitempty"`
+	// HasConflict is only for a name from quadlet.ShippedFiles. It is true if that file would replace one that a container
+	// has made or changed.
+	HasConflict bool `json:"conflict,omitempty"`
 }

@@ -268,10 +268,17 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if _, err := os.Stat(quadlet.DefaultGenerator); err != nil {
 		cfg.Logger.Info("this machine cannot run containers", "missing", quadlet.DefaultGenerator)
 	}
+	cfg.Systemd.Deployed = f.deployed
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Node.Overlay, Address: cfg.Machine.PublicIP})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{
+		Runner:   f.services,
+		Patience: 2 * time.Second,
+		Overlay:  cfg.Node.Overlay,
+		Address:  cfg.Machine.PublicIP,
+		Deployed: f.deployed,
+	})
 	return err
 }
 

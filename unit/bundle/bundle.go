@@ -157,7 +157,7 @@ func (b *bundler) collect(s *source) error {
 // unpack handles a file that is itself a bundle, for example from fleetctl cat. The files in the
 // directory take precedence over the contained ones.
 func (b *bundler) unpack(s *source) (_ *source, isBundle bool, err error) {
-	main, files := s.File.SplitFiles()
+	main, files := s.File.WithOverwrite(false).SplitFiles() // the permission was for one deploy
 	known := bundlefile.ReadModes(main)
 	if len(files)+len(known) == 0 {
 		return s, false, nil

@@ -153,7 +153,10 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 func forPodman(f *unit.File) string { return strings.ReplaceAll(f.String(), "\\\n\n", "\n") }
 
 // install writes the files that the services of a unit refer to.
-func (r *Runner) install(name string, q *quadlet, b unpacked) error {
+func (r *Runner) install(name string, q *quadlet, b unpacked, a arrival) error {
+	if err := r.checkConflicts(b, a); err != nil {
+		return err
+	}
 	dir := r.versionDir(name, q.Hash)
 	if _, err := os.Lstat(dir); err != nil { // else containers may have mounted the files
 		content, err := b.content(".", ".")
@@ -164,7 +167,7 @@ func (r *Runner) install(name string, q *quadlet, b unpacked) error {
 			return err
 		}
 	}
-	if err := r.changeData(b, dataDir.update); err != nil {
+	if err := r.ship(b, a); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(b.Parts, func(p podman.Part) bool { return podman.HasOverlay(b.Attachments(p)) }) {

@@ -29,7 +29,7 @@ import (
 //
 //	notes.container/data/            the folder with this unit.Volume.Name
 //	.shipped                         JSON: the shipped version of each file
-//	.kept/notes.container/data/F.V   what a container had made of version V of the shipped file F
+//	.kept/notes.container/data/F.V   what a container had made of version V of the shipped file F, until an overwrite
 //	.addresses/shop_default.json     the addresses on a network, see address.go
 const (
 	shippedFile  = ".shipped"
@@ -121,10 +121,24 @@ func isLeftOut(folder string, content map[string]shipped) bool {
 }
 
 // version identifies a shipped file: the hash of its text, its mode, and the unit that has brought it.
-type version struct{ Hash, Mode, Unit string }
+type version struct {
+	Hash, Mode, Unit string
+	// IsWritten is true if the file was there before this version came. It stays the container's, even with this Hash.
+	IsWritten bool `json:",omitempty"`
+}
 
 func (s shipped) version() version {
-	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.Bits, s.UID, s.GID), s.unit}
+	return version{
+		Hash: fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))),
+		Mode: fmt.Sprintf("%v %d:%d", s.Bits, s.UID, s.GID),
+		Unit: s.unit,
+	}
+}
+
+func (v version) isDir() bool { return strings.HasPrefix(v.Mode, "d") }
+
+func (v version) hasContentOf(other version) bool {
+	return v.Hash == other.Hash && v.isDir() == other.isDir()
 }
 
 // dataDir is the open Config.DataDir.
@@ -180,31 +194,38 @@ func (r *Runner) openData(change func(dataDir) error) error {
 	return errors.Join(errs...)
 }
 
+// ship updates each folder with data.
+func (r *Runner) ship(b unpacked, a arrival) error {
+	return r.changeData(b, func(d dataDir, folder string, content map[string]shipped) error { return d.update(folder, content, a) })
+}
+
 // update brings the shipped files into a folder, and never deletes what a container has written:
 //
 //	the bundle         the container    result
 //	has the same file  (anything)       the folder stays as it is
 //	has a new version  left it alone    the new version
-//	has a new version  changed it       the new version; the container's file moves to keptDir
-//	has a version back had changed it   the container's file returns from keptDir
+//	has a new version  changed it       a conflict, see arrival
+//	has a version back left it alone    the file that an overwrite has moved to keptDir returns, except in a deploy
 //	lacks the file     left it alone    the file is deleted
 //	lacks the file     changed it       the file stays
 //
 // KeepsFiles is the exception.
-func (d dataDir) update(folder string, content map[string]shipped) error {
+func (d dataDir) update(folder string, content map[string]shipped, a arrival) error {
 	if _, err := d.Lstat(folder + replacedSuffix); err == nil && !d.exists(folder) {
 		if err := d.Rename(folder+replacedSuffix, folder); err != nil {
 			return err
 		}
 	}
-	isNew, isCopied := !d.exists(folder), d.versions[folder] == version{}
+	isNew, isCopied := !d.exists(folder), d.isCopied(folder)
+	conflicts := d.conflicts(folder, content)
 	if !isNew && isLeftOut(folder, content) {
 		if info, err := d.Lstat(folder); err != nil || !info.IsDir() {
 			return err
 		}
 		for name, v := range d.versions {
 			if podman.Within(name, folder) {
-				d.versions[name] = version{Hash: v.Hash, Mode: v.Mode} // no unit withdraws it
+				v.Unit = "" // no unit withdraws it
+				d.versions[name] = v
 			}
 		}
 	}
@@ -218,15 +239,25 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(content)) {
-		switch old, next := d.versions[name], content[name].version(); {
-		case old.Hash == next.Hash && old.Mode == next.Mode:
-		case isCopied && old == version{} && d.exists(name): // from another machine, or from a backup
-		default:
-			if err := d.replace(name, content[name]); err != nil {
-				return err
+		old, next := d.versions[name], content[name].version()
+		_, hasConflict := slices.BinarySearch(conflicts, name)
+		var err error
+		switch {
+		case old.hasContentOf(next):
+			next.IsWritten = old.IsWritten
+			if old.Mode != next.Mode {
+				err = d.setMode(name, content[name])
 			}
+		case isCopied && old == version{} && d.exists(name), hasConflict && !(a.overwrites && a.isDeploy()):
+			next.IsWritten = true
+		default:
+			next.IsWritten = d.hash(name) == next.Hash
+			err = d.replace(name, content[name], a)
 		}
-		d.versions[name] = content[name].version()
+		if err != nil {
+			return err
+		}
+		d.versions[name] = next
 	}
 	return nil
 }
@@ -236,7 +267,7 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 func (d dataDir) withdraw(name string) (err error) {
 	switch kept := path.Join(keptDir, name+"."+unshipped); {
 	case d.checkParents(name) != nil || !d.exists(name):
-	case d.hash(name) != d.versions[name].Hash:
+	case d.hash(name) != d.versions[name].Hash, d.versions[name].IsWritten:
 		return nil
 	case d.exists(kept):
 		err = errors.Join(d.Remove(name), d.Rename(kept, name))
@@ -251,7 +282,15 @@ func (d dataDir) withdraw(name string) (err error) {
 	return err
 }
 
-func (d dataDir) replace(name string, s shipped) error {
+// setMode leaves alone a file that a container has deleted, or replaced by another type of file.
+func (d dataDir) setMode(name string, s shipped) error {
+	if info, err := d.Lstat(name); err != nil || info.Mode().Type() != s.Bits.Type() || d.checkParents(name) != nil {
+		return nil
+	}
+	return s.Apply(d.Root, name)
+}
+
+func (d dataDir) replace(name string, s shipped, a arrival) error {
 	if err := d.checkParents(name); err != nil {
 		return err
 	}
@@ -266,14 +305,14 @@ func (d dataDir) replace(name string, s shipped) error {
 	case err != nil:
 	case info.IsDir() && s.Bits.IsDir() && old.Mode == "": // the container or the operator has made it
 		return nil
-	case info.Mode().Type() == s.Bits.Type() && (s.Bits.IsDir() || old.Hash == next.Hash || actual == next.Hash):
+	case info.Mode().Type() == s.Bits.Type() && (s.Bits.IsDir() || actual == next.Hash):
 		return s.Apply(d.Root, name)
-	case actual == "" || actual != old.Hash || s.Bits.IsDir():
+	case actual == "" || actual != old.Hash || old.IsWritten || s.Bits.IsDir():
 		if err := d.keep(name, cmp.Or(old.Hash, unshipped)); err != nil {
 			return err
 		}
 	}
-	if kept := path.Join(keptDir, name+"."+next.Hash); !s.Bits.IsDir() && d.exists(kept) {
+	if kept := path.Join(keptDir, name+"."+next.Hash); !s.Bits.IsDir() && d.exists(kept) && !a.isDeploy() {
 		return d.Rename(kept, name)
 	}
 	if info != nil {

@@ -41,11 +41,22 @@ func (b *bench) wantFiles(when, dir, want string) {
 func (b *bench) ship(list string) error { return b.shipWith("", list) }
 
 func (b *bench) shipWith(lines, list string) error {
-	b.must(b.Unload(b.t.Context(), "notes.container"))
+	return b.replace(b.notesWith(lines, list))
+}
+
+func (b *bench) notesWith(lines, list string) unit.Unit {
+	shipped := regexp.MustCompile(`(\S+)=(\S+) ?`).ReplaceAllString(list, "-- data/$1 --\n$2\n")
+	f, err := bundle.ReadFile(files("-- notes.container --\n"+notes+lines+shipped+"-- end --\n"), "notes.container")
+	b.must(err)
+	return unit.Unit{Name: "notes.container", File: f}
+}
+
+func (b *bench) replace(u unit.Unit) error {
+	b.must(b.Unload(b.t.Context(), u.Name))
 	for b.units(b) != "" {
 		time.Sleep(time.Millisecond)
 	}
-	return b.load("notes.container", notes+lines+regexp.MustCompile(`(\S+)=(\S+) ?`).ReplaceAllString(list, "-- data/$1 --\n$2\n")+"-- end --\n")
+	return b.Load(b.t.Context(), u)
 }
 
 func TestAFolderKeepsWhatTheContainerWrote(t *testing.T) {
@@ -58,15 +69,9 @@ func TestAFolderKeepsWhatTheContainerWrote(t *testing.T) {
 	b.must(os.Remove(b.dataPath(dir + "/deleted")))
 	b.open()
 
-	b.must(b.ship("added=2 both=2 deleted=1 edited=1 updated=2"))
-	b.wantFiles("new version", dir, "added=2 both=2 edited=mine left=mine new=mine updated=2")
-	b.wantFiles("new version", ".kept/"+dir, "both=mine")
+	b.must(b.ship("added=2 both=1 deleted=1 edited=1 updated=2"))
+	b.wantFiles("new version", dir, "added=2 both=mine edited=mine left=mine new=mine updated=2")
 
-	b.must(b.ship(first))
-	b.wantFiles("rollback", dir, "both=mine dropped=1 edited=mine left=mine new=mine updated=1")
-
-	b.must(b.ship(first + " new=3"))
-	b.wantFiles("same name", ".kept/"+dir, "new=mine")
 	b.must(b.ship(first))
 	b.wantFiles("rollback", dir, "both=mine dropped=1 edited=mine left=mine new=mine updated=1")
 }

@@ -23,11 +23,17 @@ import (
 // those without a record, and notes its result in the unit, see composefile.Completion.
 
 // FindVolumes tells which absolute paths and volumes of Podman this machine has. It asks Podman at most once.
+// It also takes the names from ShippedFiles.
 func (r plumbing) FindVolumes(ctx context.Context, names []string) (map[string]unit.VolumePresence, error) {
 	list := sync.OnceValues(func() (map[string]podmanVolume, error) { return r.listAndNotePlaces(ctx) })
-	found := map[string]unit.VolumePresence{}
+	found, err := r.findConflicts(names)
+	if err != nil {
+		return nil, err
+	}
 	for _, name := range names {
-		var err error
+		if _, isShipped := found[name]; isShipped {
+			continue
+		}
 		if path.IsAbs(name) {
 			found[name], err = findPath(name)
 		} else {

@@ -65,6 +65,10 @@ type Config struct {
 	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
 	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
 	Address netip.Addr
+	// Deployed returns the file that a user is deploying to a unit, or nil. Load refuses such a deploy if it would replace
+	// a file that a container has made or changed in DataDir, unless [unit.File.Overwrites]. Any other Load, such as
+	// that of a rollback, leaves the container's file in place. Default: each Load is a deploy.
+	Deployed func(ctx context.Context, name string) *unit.File
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -342,7 +346,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	if err := r.preparePodman(ctx, u.Name, q, services, containers); err != nil {
 		return nil, err
 	}
-	if err := r.install(u.Name, q, b); err != nil {
+	if err := r.install(u.Name, q, b, r.arrivalOf(ctx, u)); err != nil {
 		return nil, err
 	}
 	if err := r.saveRecord(u.Name, q); err != nil {

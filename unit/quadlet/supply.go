@@ -22,6 +22,9 @@ import (
 // Fetch implements [unit.Containers]. It pulls the images of containers, pods, .image and .kube files, and
 // builds none. It skips an image unless the files tell its name, and fails only if the start would.
 func (r *Runner) Fetch(ctx context.Context, u unit.Unit) error {
+	if err := r.checkConflictsAhead(ctx, u); err != nil {
+		return &unit.RunError{Op: "fetch", Unit: u.Name, Err: err}
+	}
 	_, err := r.supplyImages(ctx, u, unit.SupplyOptions{})
 	if lack, ok := errors.AsType[*unit.LackError](err); ok && (!lack.Doubtful || r.hasHadAllHelp(u)) {
 		return &unit.RunError{Op: "fetch", Unit: u.Name, Err: err}
@@ -86,6 +89,11 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 		r.mu.Lock()
 		supplied[key] = maps.Clone(images)
 		r.mu.Unlock()
+	}
+	if lack, isLack := errors.AsType[*unit.LackError](err); isAhead && (err == nil || isLack && lack.Doubtful) {
+		if conflict := r.checkConflictsAhead(ctx, u); conflict != nil { // no other machine would do better, so Fetch and Load decide
+			return images, &unit.LackError{Reason: conflict.Error(), Doubtful: true}
+		}
 	}
 	return images, cmp.Or(err, doubt)
 }

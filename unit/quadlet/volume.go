@@ -107,7 +107,7 @@ func (r plumbing) ShipFolder(u unit.Unit, v unit.Volume) (err error) {
 		return err
 	}
 	b.folders = map[string]string{v.Source: v.Name}
-	return r.changeData(b, dataDir.update)
+	return r.ship(b, arrival{isDeploy: func() bool { return false }})
 }
 
 // withVersions lets a function read or change the content of shippedFile.
