@@ -216,7 +216,8 @@ func (d dataDir) update(folder string, content map[string]shipped, a arrival) er
 			return err
 		}
 	}
-	isNew, isCopied := !d.exists(folder), d.isCopied(folder)
+	isNew := !d.exists(folder)
+	isCopied := d.isCopied(folder)
 	conflicts := d.conflicts(folder, content)
 	if !isNew && isLeftOut(folder, content) {
 		if info, err := d.Lstat(folder); err != nil || !info.IsDir() {
@@ -248,7 +249,9 @@ func (d dataDir) update(folder string, content map[string]shipped, a arrival) er
 			if old.Mode != next.Mode {
 				err = d.setMode(name, content[name])
 			}
-		case isCopied && old == version{} && d.exists(name), hasConflict && !(a.overwrites && a.isDeploy()):
+		case isCopied && old == version{} && d.exists(name):
+			next.IsWritten = true
+		case hasConflict && !a.mayOverwrite():
 			next.IsWritten = true
 		default:
 			next.IsWritten = d.hash(name) == next.Hash
@@ -307,7 +310,7 @@ func (d dataDir) replace(name string, s shipped, a arrival) error {
 		return nil
 	case info.Mode().Type() == s.Bits.Type() && (s.Bits.IsDir() || actual == next.Hash):
 		return s.Apply(d.Root, name)
-	case actual == "" || actual != old.Hash || old.IsWritten || s.Bits.IsDir():
+	case actual == "", actual != old.Hash, old.IsWritten, s.Bits.IsDir():
 		if err := d.keep(name, cmp.Or(old.Hash, unshipped)); err != nil {
 			return err
 		}

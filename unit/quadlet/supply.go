@@ -90,7 +90,9 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 		supplied[key] = maps.Clone(images)
 		r.mu.Unlock()
 	}
-	if lack, isLack := errors.AsType[*unit.LackError](err); isAhead && (err == nil || isLack && lack.Doubtful) {
+	lack, isLack := errors.AsType[*unit.LackError](err)
+	mayLoad := err == nil || isLack && lack.Doubtful
+	if isAhead && mayLoad {
 		if conflict := r.checkConflictsAhead(ctx, u); conflict != nil { // no other machine would do better, so Fetch and Load decide
 			return images, &unit.LackError{Reason: conflict.Error(), Doubtful: true}
 		}

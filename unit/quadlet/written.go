@@ -30,6 +30,8 @@ type arrival struct {
 	overwrites bool        // see unit.File.Overwrites
 }
 
+func (a arrival) mayOverwrite() bool { return a.overwrites && a.isDeploy() }
+
 func (r *Runner) arrivalOf(ctx context.Context, u unit.Unit) arrival {
 	isDeploy := func() bool {
 		if r.cfg.Deployed == nil {
