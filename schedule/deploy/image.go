@@ -17,7 +17,7 @@ import (
 
 // hasAdditions reports whether a stored file has more than its folder.
 func hasAdditions(f *unit.File) bool {
-	return len(f.Images()) > 0 || slices.ContainsFunc(f.Options(), func(o unit.Option) bool { return o.Section == composefile.CompletionSection })
+	return len(f.Images()) > 0 || f.Overwrites() || slices.ContainsFunc(f.Options(), func(o unit.Option) bool { return o.Section == composefile.CompletionSection })
 }
 
 // stored returns a unit with the images of its last pull, and with its completion.

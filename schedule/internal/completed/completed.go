@@ -29,8 +29,10 @@ func With(f *unit.File, c composefile.Completion) *unit.File {
 	return completed.WithImages(f.Images())
 }
 
-// Original returns a stored file as its folder has it: without a completion, and without pinned images.
-func Original(f *unit.File) *unit.File { return With(f.WithImages(nil), composefile.Completion{}) }
+// Original returns a stored file as its folder has it: without a completion, pinned images and an overwrite.
+func Original(f *unit.File) *unit.File {
+	return With(f.WithImages(nil).WithOverwrite(false), composefile.Completion{})
+}
 
 // WithVolumes returns the file with other [composefile.Completion.Volumes].
 func WithVolumes(f *unit.File, targets []string) *unit.File {

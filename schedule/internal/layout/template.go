@@ -13,9 +13,9 @@ const scaleSection = "X-Scale"
 
 func IsScaleOption(o unit.Option) bool { return o.Section == scaleSection }
 
-// ContentOf returns a file without the sections that scaling and a pull have added.
+// ContentOf returns a file without the sections that scaling, a pull and an overwrite have added.
 func ContentOf(f *unit.File) []unit.Option {
-	return slices.DeleteFunc(f.WithImages(nil).Options(), IsScaleOption)
+	return slices.DeleteFunc(f.WithImages(nil).WithOverwrite(false).Options(), IsScaleOption)
 }
 
 func HaveSameContent(a, b *unit.File) bool { return slices.Equal(ContentOf(a), ContentOf(b)) }
