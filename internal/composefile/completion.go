@@ -15,6 +15,7 @@ import (
 //	Create="/mnt/disk/app" "/mnt/disk"
 //	Existing="certificates"
 //	Check="HealthRetries=5"
+//	Source="API_KEY" value
 const CompletionSection = "X-Completion"
 
 // Completion is the content of a CompletionSection.
@@ -27,6 +28,8 @@ type Completion struct {
 	Existing []string
 	// Check has the settings of [Container] that come from the HEALTHCHECK of the image. They need cluster level 7.
 	Check []string
+	// Sources say what the variables and the optional env files gave when the service last changed.
+	Sources []Source
 }
 
 // NewFolder is a folder to create. Disk is a mount point above it, which the machine must have.
@@ -55,6 +58,11 @@ func ReadCompletion(values func(section, key string) []string) (c Completion) {
 			c.Check = append(c.Check, first)
 		}
 	}
+	for _, line := range values(CompletionSection, "Source") {
+		if _, err := fmt.Sscanf(line, "%q %s", &first, &second); err == nil {
+			c.Sources = append(c.Sources, Source{Name: first, Gives: Yield(second)})
+		}
+	}
 	return c
 }
 
@@ -73,6 +81,9 @@ func (c Completion) Write(add func(key, value string)) {
 	}
 	for _, setting := range c.Check {
 		add("Check", fmt.Sprintf("%q", setting))
+	}
+	for _, s := range c.Sources {
+		add("Source", fmt.Sprintf("%q %s", s.Name, s.Gives))
 	}
 }
 

@@ -22,8 +22,15 @@ type Project struct {
 	Disabled []string          // the units of the services of other profiles
 	Secrets  map[string]Secret // by their names in the cluster; only those for which the project has a value
 	Shell    Shell
-	// Defaulted has the keys of each unit's health check that its service does not state. The image may state them.
-	Defaulted map[string][]string
+	// Defaulted has each service by the unit of its first replica, also a service with no replicas.
+	Defaulted map[string]Service
+}
+
+// Service says which values of a service its Compose files do not state.
+type Service struct {
+	// CheckDefaults are the keys of the health check that have their defaults. The image may state them.
+	CheckDefaults []string
+	Uses          []Use
 }
 
 // Secret is the value of a secret.

@@ -43,13 +43,13 @@ type completer struct {
 	survey   *survey          // nil unless step 2 has asked the machines
 
 	completions map[string]composefile.Completion // by unit
-	defaulted   map[string][]string               // see composefile.Project
+	described   map[string]composefile.Service    // see serviceOf
 	warnings    []Warning
 }
 
 // newCompleter does steps 1 to 3.
-func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit, defaulted map[string][]string) (*completer, error) {
-	cp := &completer{client: client, cluster: c, status: status, defaulted: defaulted, completions: map[string]composefile.Completion{}}
+func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit, described map[string]composefile.Service) (*completer, error) {
+	cp := &completer{client: client, cluster: c, status: status, described: described, completions: map[string]composefile.Completion{}}
 	for _, u := range units {
 		if composefile.HasService(u.File) && u.DesiredState != record.Inactive {
 			cp.services = append(cp.services, u)
@@ -59,9 +59,10 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	if cp.services == nil {
 		return cp, nil
 	}
-	if err := cp.checkTaken(); err != nil {
+	if err := errors.Join(cp.checkAbsent(), cp.checkTaken()); err != nil {
 		return nil, err
 	}
+	cp.noteSources()
 	machines, err := client.Machines(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list machines: %w", err)
@@ -76,6 +77,11 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	}
 	cp.checkUnchanged(ctx)
 	return cp, ctx.Err()
+}
+
+// serviceOf returns the zero value for a unit that does not come from a Compose file of the folder.
+func (cp *completer) serviceOf(name string) composefile.Service {
+	return cp.described[firstReplica(name)]
 }
 
 // knownCompletion does step 1. A renamed service gets the volumes that its image has under the former name.

@@ -62,7 +62,7 @@ func (cp *completer) findNextCheck(ctx context.Context, u unit.Unit) (settings [
 func (cp *completer) askCheck(ctx context.Context, machine string, u unit.Unit) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookLimit)
 	defer cancel()
-	return cp.client.ImageCheck(ctx, machine, u, cp.defaulted[u.Name])
+	return cp.client.ImageCheck(ctx, machine, u, cp.serviceOf(u.Name).CheckDefaults)
 }
 
 func (cp *completer) setChecks(checks map[string][]string) {

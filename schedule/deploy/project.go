@@ -32,7 +32,7 @@ const (
 
 // planProject checks a project against its past, finds the secrets to store, and marks the units.
 func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f Folder, units []Unit) error {
-	if err := errors.Join(c.checkProjectName(f.project), c.checkMounts(f.project.Shell, units)); err != nil {
+	if err := errors.Join(c.checkProjectName(f.project), c.checkMounts(f.project.Shell, units), c.checkAbsentReplicas(f.project)); err != nil {
 		return err
 	}
 	versions, err := p.planSecrets(ctx, client, f, units)
@@ -192,7 +192,7 @@ func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) 
 func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []string) {
 	for _, name := range leftovers {
 		file := c.units[name].File
-		first := unit.Name(name).Prefix() + ".container"
+		first := firstReplica(name)
 		isExtra := file.Value(composefile.Section, "Replica") != "" && f.has(first)
 		isIdle := slices.Contains(f.project.Idle, first) && composefile.IsService(file.Values("Container", "Label"))
 		if isIdle || isExtra {

@@ -72,6 +72,7 @@ type Project struct {
 // Find returns the name of the Compose file of a folder, or "".
 func Find(dir string) string {
 	s := sources{dir: os.DirFS(dir)}
+	defer (&loaderLog{sources: &s}).capture()()
 	_ = s.readVariables() // Load reports the error
 	if names := composefile.Merged(s.dir, s.variables); len(names) > 0 {
 		return names[0]
@@ -116,11 +117,19 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	for _, name := range s.disabled {
 		facts.Disabled = append(facts.Disabled, t.stem(name)+".container")
 	}
-	facts.Defaulted = map[string][]string{}
-	for name, f := range t.files {
-		facts.Defaulted[name] = f.defaulted
-	}
+	facts.Defaulted = t.describeServices()
 	return &Project{Name: project.Name, Warnings: s.warnings, FromShell: slices.Sorted(slices.Values(s.taken)), facts: facts, sources: s, files: t.files}, nil
+}
+
+// describeServices also describes the services with no replicas.
+func (t *translator) describeServices() map[string]composefile.Service {
+	defer (&loaderLog{sources: &sources{}}).capture()() // the load has reported the unset variables
+	all := map[string]composefile.Service{}
+	for _, name := range slices.Concat(t.project.ServiceNames(), t.idle) {
+		first := t.stem(name) + ".container"
+		all[first] = composefile.Service{CheckDefaults: cmp.Or(t.files[first], &file{}).defaulted, Uses: t.usesOf(name)}
+	}
+	return all
 }
 
 // FS returns the folder with the generated files in place of the Compose files. It carries the name of the

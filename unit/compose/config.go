@@ -42,6 +42,11 @@ func (s service) addConfigs() (files []types.ServiceConfigObjConfig) {
 	return files
 }
 
+// configFile returns the name that the text of a config has among the files of a unit.
+func configFile(index int, ref types.ServiceConfigObjConfig) string {
+	return fmt.Sprintf("%s/%d-%s", composefile.ConfigFolder, index+1, composefile.NamePart(ref.Source))
+}
+
 // addConfigText mounts a file whose text is a part of the unit. So an edit is a rollout, which can go back.
 func (s service) addConfigText(origin from, index int, ref types.ServiceConfigObjConfig, text string) {
 	uid, errUser := strconv.ParseUint(cmp.Or(ref.UID, "0"), 10, 31)
@@ -53,7 +58,7 @@ func (s service) addConfigText(origin from, index int, ref types.ServiceConfigOb
 		s.refuse(origin, "Podman cannot mount a file at %q", ref.Target)
 	}
 	mode := *cmp.Or(ref.Mode, new(types.FileMode(0o444))) & 0o777
-	name := fmt.Sprintf("%s/%d-%s", composefile.ConfigFolder, index+1, composefile.NamePart(ref.Source))
+	name := configFile(index, ref)
 	s.set(origin, "Volume", "./"+name+":"+ref.Target+":ro")
 	s.add(origin, "X-Modes.Inline", fmt.Sprintf("%q %o %d:%d", name, int64(mode), uid, gid))
 	for line := range strings.Lines(text) {

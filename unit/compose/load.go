@@ -22,6 +22,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
@@ -79,6 +80,7 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 	}
 	s.checkKeys(namesInUse(project), model, "", nil)
 	s.mounts = map[string]map[string][]string{}
+	s.envFiles = map[string][]envFile{}
 	for _, name := range project.ServiceNames() {
 		log.reading = s.where("services", name, "env_file")
 		project.Services[name] = s.withLabelFiles(s.withEnvFiles(project.Services[name]))
@@ -90,6 +92,7 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 
 // readFiles reads .env and the Compose files.
 func (s *sources) readFiles() error {
+	s.extended = map[*yaml.Node]string{}
 	if err := s.readVariables(); err != nil {
 		return err
 	}
@@ -183,6 +186,13 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 		if f.Format == "" {
 			s.takeVariablesOf(text)
 		}
+		s.envFiles[service.Name] = append(s.envFiles[service.Name], envFile{
+			name:       name,
+			text:       text,
+			isRaw:      f.Format != "",
+			isOptional: !bool(f.Required),
+			isMissing:  err != nil,
+		})
 		service.EnvFiles[i].Path = s.onDisk(name)
 	}
 	alone, err := types.Project{Environment: s.variables, Services: types.Services{"": service}}.WithServicesEnvironmentResolved(true)

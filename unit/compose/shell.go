@@ -38,6 +38,9 @@ type environment struct {
 	taken     []string            // the variables of the shell that the project has used
 	derived   map[string]bool     // the variables of .env whose values contain open ones
 	open      map[string][]string // the open and the overriding variables, by the text that they have given
+
+	formulas   map[string]formula // the lines of .env
+	ofIncludes map[string]string  // the variables that the loader has found for included files
 }
 
 const projectVariable = "COMPOSE_PROJECT_NAME"
@@ -83,6 +86,8 @@ func (s *sources) readVariables() (err error) {
 	if err != nil {
 		return err
 	}
+	s.formulas = readFormulas(s.dotEnv(), text)
+	s.ofIncludes = map[string]string{}
 	isOwn := map[string]bool{}
 	for _, at := range definition.FindAllSubmatchIndex(text, -1) {
 		name, value := string(text[at[2]:at[3]]), string(text[at[4]:at[5]])
@@ -196,6 +201,9 @@ func (s *sources) substitute(text string, inLoader template.Mapping) (string, er
 		_, isOurs := s.variables[name]
 		value, isSet := inLoader(name)
 		inShell, hasShell := s.shell[name]
+		if isSet && !isOurs {
+			s.ofIncludes[name] = value
+		}
 		switch {
 		case !isSet, isOurs && name != projectVariable:
 		case name == projectVariable, !hasShell, inShell == value:

@@ -33,6 +33,9 @@ type sources struct {
 	author    fs.FileInfo // of the first
 	documents []document  // of these files, and of the files that they include or extend
 
+	extended map[*yaml.Node]string // the files of extends, by their paths as written
+	envFiles map[string][]envFile  // by service
+
 	idle     []string                       // the services with no replicas
 	disabled []string                       // the services of other profiles
 	mounts   map[string]map[string][]string // by service, see openMounts
@@ -183,7 +186,10 @@ func (s *sources) readReferences(d document, base string) (err error) {
 	}
 	for _, pair := range pairs(child(d.root, "services")) {
 		if n := child(child(pair[1], "extends"), "file"); n != nil {
-			follow(n, func(name string) error { return s.read(name, path.Dir(name)) })
+			follow(n, func(name string) error {
+				s.extended[n] = name
+				return s.read(name, path.Dir(name))
+			})
 		}
 	}
 	return err
