@@ -28,7 +28,7 @@ type Completion struct {
 	Existing []string
 	// Check has the settings of [Container] that come from the HEALTHCHECK of the image. They need cluster level 7.
 	Check []string
-	// Sources say what the variables and the optional env files gave when the service last changed.
+	// Sources say what the variables and the optional env files gave at the last change that restarted the service.
 	Sources []Source
 }
 

@@ -8,13 +8,14 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Absent is not empty: a checkout that lacks a variable or an optional env file must not replace a running value.
 //
 // The completion of a service notes what each such source gave, see composefile.Source. A new note would restart
-// the service, so the notes change only with its file. They are therefore missing after an edit that has moved a
+// the service, so the notes change only with a restart. They are therefore missing after an edit that has moved a
 // value into a variable, and in a unit of an earlier release. For a source that is absent now:
 //
 //	the note says       a line that the source decides changes
@@ -82,8 +83,14 @@ func gave(notes []composefile.Source, name string, y composefile.Yield) bool {
 	return slices.Contains(notes, composefile.Source{Name: name, Gives: y})
 }
 
-// wasAbsent is false if a variable had a default, and has none now. That default may have moved to .env.
+// wasAbsent is false if the note may be outdated:
+//
+//   - The variable had a default, and has none now. That default may have moved to .env.
+//   - The option changes without a restart, see planned.OnlyReroutes.
 func wasAbsent(notes []composefile.Source, use composefile.Use) bool {
+	if use.Slot.Section == "X-Fleet" && slices.Contains([]string{"Host", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder"}, use.Slot.Key) {
+		return false
+	}
 	return gave(notes, use.Name, use.Gives) || gave(notes, use.Name, composefile.GivesNothing)
 }
 
@@ -125,7 +132,7 @@ func refuseAbsent(uses []composefile.Use) error {
 	return errors.Join(refusals...)
 }
 
-// noteSources renews the notes of each service that changes anyway. A unit does not show the arguments of its build,
+// noteSources renews the notes of each service that restarts anyway. A unit does not show the arguments of its build,
 // so only a note can protect them, and that note is always renewed.
 func (cp *completer) noteSources() {
 	for _, u := range cp.services {
@@ -135,7 +142,8 @@ func (cp *completer) noteSources() {
 		isNewToBuild := func(use composefile.Use) bool {
 			return use.Kind == composefile.ForBuild && gave(notes, use.Name, composefile.GivesValue) != gave(c.Sources, use.Name, composefile.GivesValue)
 		}
-		if cp.isChanged(u) || slices.ContainsFunc(uses, isNewToBuild) {
+		restarts := cp.isChanged(u) && !planned.OnlyReroutes(u.Name, cp.cluster.units[u.Name].File, u.File)
+		if restarts || slices.ContainsFunc(uses, isNewToBuild) {
 			c.Sources = notes
 			cp.completions[u.Name] = c
 		}

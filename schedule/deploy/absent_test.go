@@ -231,3 +231,15 @@ func TestAnUnsetVariableReplacesNoArgumentOfABuild(t *testing.T) {
 		w.wantProject(built("{A: '${KEY:-c}'}"), "", webReplaced)
 	})
 }
+
+func TestAVariableForTheProxyRestartsNothingAndIsNeededAfterwards(t *testing.T) {
+	text := webWith("restart: always", "x-fleet: {DrainTimeout: '${KEY:-5s}'}")
+	simulate(t, func(w *world) {
+		w.wantProject(text, "", webStarts)
+		plan, err := w.planProject(text, "KEY=9s")
+		w.ok(err)
+		w.want(fmt.Sprint(plan.Changes, plan.Restarts()), `\[replace shop-web.container\] \[\]`)
+		w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+		w.wantProject(text, "", keyIsAbsent)
+	})
+}

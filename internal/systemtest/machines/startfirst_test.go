@@ -79,7 +79,7 @@ func TestADeployStartsTheNewVersionFirst(t *testing.T) {
 	}
 	for version, reason := range map[string]string{"exits": "no luck", "hangs": "does no work", "deaf": "listens on 127.0.0.1:8000"} {
 		wantWait(s.during("a version that "+version, func() {
-			out, err := runWithin(t, stepLimit, m, "bash", "cd /root && REV="+version+" fleetctl apply news 2>&1")
+			out, err := runWithin(t, stepLimit, m, "bash", "cd /root && MORE= REV="+version+" fleetctl apply news 2>&1")
 			if err == nil || !strings.Contains(out, reason) {
 				t.Errorf("got %v and\n%s\nwant a failure with %q", err, out, reason)
 			}
@@ -92,7 +92,7 @@ func TestADeployStartsTheNewVersionFirst(t *testing.T) {
 	stop = s.keepOpen(false)
 	run(t, m, "cd /root && cp stop-first.yaml news/compose.override.yaml")
 	longest := s.during("stop-first", func() {
-		transcript(t, m, "\n$ REV=11 fleetctl apply news\n^  stop-first, because its order is stop-first$")
+		transcript(t, m, "\n$ MORE= REV=11 fleetctl apply news\n^  stop-first, because its order is stop-first$")
 	})
 	stop()
 	const gap = `journalctl -o short-unix -u news-web | awk '/Stopping news-web/ {from=$1} /application is loaded/ {to=$1} END {print to-from "s"}'`
