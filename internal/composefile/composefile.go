@@ -72,6 +72,9 @@ func (s Shell) Describe(variables []string) string {
 	return strings.Join(all, " and ")
 }
 
+// MaxUnits is MaxReleaseUnits of package record, which the translation cannot import.
+const MaxUnits = 20000
+
 // FileVariable lists the Compose files.
 const FileVariable = "COMPOSE_FILE"
 

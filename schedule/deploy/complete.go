@@ -40,6 +40,7 @@ type completer struct {
 	status   api.Status
 	machines []record.Machine // with Podman
 	services []Unit           // the Compose services of the folder
+	hosts    map[string]bool  // the machines of these services, by ID
 	survey   *survey          // nil unless step 2 has asked the machines
 
 	completions map[string]composefile.Completion // by unit
@@ -50,8 +51,10 @@ type completer struct {
 // newCompleter does steps 1 to 3.
 func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit, described map[string]composefile.Service) (*completer, error) {
 	cp := &completer{client: client, cluster: c, status: status, described: described, completions: map[string]composefile.Completion{}}
+	cp.hosts = map[string]bool{}
 	for _, u := range units {
 		if composefile.HasService(u.File) && u.DesiredState != record.Inactive {
+			cp.hosts[c.stored(u.Name).Machine] = true
 			cp.services = append(cp.services, u)
 			cp.completions[u.Name] = c.knownCompletion(u)
 		}
@@ -284,7 +287,7 @@ func (cp *completer) machinesFor(u unit.Unit) (ids []string) {
 		switch {
 		case id == cp.cluster.stored(u.Name).Machine:
 			return 0
-		case slices.ContainsFunc(cp.services, func(other Unit) bool { return cp.cluster.stored(other.Name).Machine == id }):
+		case cp.hosts[id]:
 			return 1
 		}
 		return 2

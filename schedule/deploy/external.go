@@ -162,11 +162,12 @@ type networks struct {
 	folder []definition
 	stored []definition // of all units in the cluster
 	units  map[string]*Unit
+	found  map[string]*definition // the results of current, by name; nil if there is none
 }
 
 // shareNetworks changes the guests of a folder in place. It returns the units of the cluster that must follow.
 func (p *Plan) shareNetworks(c cluster, units []Unit) (guests []Unit, _ error) {
-	n := networks{cluster: c, plan: p, units: map[string]*Unit{}}
+	n := networks{cluster: c, plan: p, units: map[string]*Unit{}, found: map[string]*definition{}}
 	for i, u := range units {
 		n.units[u.Name] = &units[i]
 		n.folder = append(n.folder, definitionsOf(u.Name, u.File)...)
@@ -211,6 +212,15 @@ func (n networks) others() []definition {
 
 // current returns the definition that a name has after the plan.
 func (n networks) current(name string) (_ definition, isFound bool) {
+	d, isKnown := n.found[name]
+	if !isKnown {
+		d = n.search(name)
+		n.found[name] = d
+	}
+	return *cmp.Or(d, &definition{}), d != nil
+}
+
+func (n networks) search(name string) *definition {
 	owners := slices.DeleteFunc(slices.Concat(n.folder, n.others()), func(d definition) bool { return !d.isOwner() })
 	for _, rank := range []struct {
 		all  []definition
@@ -223,11 +233,11 @@ func (n networks) current(name string) (_ definition, isFound bool) {
 	} {
 		for _, d := range rank.all {
 			if d.name == name && rank.test(d) {
-				return d, true
+				return &d
 			}
 		}
 	}
-	return definition{}, false
+	return nil
 }
 
 // join does step 1.
@@ -310,7 +320,7 @@ func (n networks) checkChange(d definition) error {
 		if old.name != d.name || old.isOverlay() || n.cluster.units[old.unit].DesiredState != record.Launched {
 			continue
 		}
-		running = distinct.Append(running, old.unit)
+		running = append(running, old.unit)
 		// An earlier release may have stored a definition that never took effect, or options that Podman refuses.
 		if old.kind != ofEarlierCompose && old.settings() != d.settings() {
 			before = old.settings()
@@ -319,6 +329,7 @@ func (n networks) checkChange(d definition) error {
 	if before == "" {
 		return nil
 	}
+	running = slices.Compact(running) // the definitions of a unit are adjacent
 	const text = "the network %s changes from %s to %s, and Podman cannot change a network in use: run fleetctl stop %s, and apply the folder again"
 	advice := ""
 	if outside := slices.DeleteFunc(slices.Clone(running), func(name string) bool { return n.units[name] != nil }); len(outside) > 0 {

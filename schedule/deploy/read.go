@@ -23,7 +23,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -88,11 +87,22 @@ func (w Warning) String() string {
 func Read(dir fs.FS) (f Folder, err error) {
 	f.generated, _ = dir.(generatedFS)
 	entries, skipped, err := bundle.ReadFolder(dir)
+	if len(entries) > record.MaxReleaseUnits {
+		return Folder{}, fmt.Errorf("the folder has %d units, and the limit is %d: split it", len(entries), record.MaxReleaseUnits)
+	}
 	errs := []error{err}
+	hasError, hasWarning := map[string]bool{fmt.Sprint(err): true}, map[Warning]bool{} // units share drop-ins
 	for _, e := range entries {
 		u, warnings, err := check(e)
-		f.Units, f.Warnings = append(f.Units, u), distinct.Append(f.Warnings, warnings...)
-		if !slices.ContainsFunc(errs, func(e error) bool { return fmt.Sprint(e) == fmt.Sprint(err) }) { // of a shared drop-in
+		f.Units = append(f.Units, u)
+		for _, w := range warnings {
+			if !hasWarning[w] {
+				hasWarning[w] = true
+				f.Warnings = append(f.Warnings, w)
+			}
+		}
+		if text := fmt.Sprint(err); !hasError[text] {
+			hasError[text] = true
 			errs = append(errs, err)
 		}
 	}

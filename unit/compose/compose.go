@@ -102,8 +102,14 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	useBuiltinNetworks(project)
 	t := translator{sources: s, project: project, files: map[string]*file{}, secrets: map[string]composefile.Secret{}}
 	t.normalizeStack()
+	if err := t.checkSize(); err != nil {
+		return nil, err
+	}
 	for _, name := range project.ServiceNames() {
-		for i := range t.stems(name) {
+		for i := range t.replicas(name) {
+			if ctx.Err() != nil {
+				return nil, context.Cause(ctx)
+			}
 			t.addService(project.Services[name], i+1)
 		}
 	}

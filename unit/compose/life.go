@@ -33,17 +33,18 @@ func (s service) addDependencies() {
 			Optional: !d.Required,
 			Restart:  d.Restart && !isLink && !sharesNamespace,
 		}
-		stems := s.stems(name)
+		replicas := s.replicas(name)
 		if !awaited.Ready { // so a new replica changes no client
-			stems = stems[:1]
+			replicas = 1
 		}
 		if sharesNamespace {
-			s.add(origin, "Unit.Requires", stems[0]+".service")
+			s.add(origin, "Unit.Requires", s.stem(name)+".service")
 		}
 		// After= also orders the stops. But it waits for the end of a start, which is too late for service_started.
 		startsSlowly := s.isJob(name) || s.isAwaited(name, types.ServiceConditionHealthy)
 		isOrdered := awaited.Ready || sharesNamespace || !startsSlowly
-		for _, stem := range stems {
+		for i := range replicas {
+			stem := s.replicaStem(name, i+1)
 			if isOrdered {
 				s.add(origin, "Unit.After", stem+".service")
 			}

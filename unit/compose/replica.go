@@ -19,14 +19,35 @@ import (
 //	shop-web.container      the container shop-web-1
 //	shop-web@2.container    the container shop-web-2
 
-// stems returns "shop-web", "shop-web@2" and so on, for each replica of a service.
-func (t *translator) stems(service string) []string {
-	all := []string{t.stem(service)}
-	c := t.project.Services[service]
-	for n := 2; n <= c.GetScale(); n++ {
-		all = append(all, fmt.Sprint(t.stem(service), "@", n))
+// replicaStem returns "shop-web" for the first replica of a service, and "shop-web@2" for the second.
+func (t *translator) replicaStem(service string, replica int) string {
+	if replica == 1 {
+		return t.stem(service)
 	}
-	return all
+	return fmt.Sprint(t.stem(service), "@", replica)
+}
+
+func (t *translator) replicas(service string) int {
+	c := t.project.Services[service]
+	return c.GetScale()
+}
+
+// checkSize refuses a project with too many units. It names the service with the most replicas.
+func (t *translator) checkSize() error {
+	names, units := t.project.ServiceNames(), 0
+	for _, name := range names {
+		units += t.replicas(name)
+		if isScheduled(t.project.Services[name]) {
+			units++ // its timer
+		}
+	}
+	if units <= composefile.MaxUnits {
+		return nil
+	}
+	largest := slices.MaxFunc(names, func(a, b string) int { return cmp.Compare(t.replicas(a), t.replicas(b)) })
+	at := []string{"services", largest, replicasKey(t.project.Services[largest])}
+	const text = "the project would have %d units, and the limit is %d: lower the replicas, or split the project"
+	return t.faultAtKey(at, fmt.Errorf(text, units, composefile.MaxUnits))
 }
 
 // container returns the name of the container of this replica.

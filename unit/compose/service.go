@@ -63,7 +63,7 @@ func (s service) note(origin from, format string, args ...any) {
 }
 
 func (t *translator) addService(c types.ServiceConfig, replica int) {
-	f := t.newFile(t.stems(c.Name)[replica-1]+".container", "services", c.Name)
+	f := t.newFile(t.replicaStem(c.Name, replica)+".container", "services", c.Name)
 	s := service{translator: t, file: f, c: c, replica: replica}
 	s.add("", "Unit.Description", "Service "+c.Name+" of the project "+t.project.Name)
 	s.set("container_name", "ContainerName", s.container())

@@ -356,8 +356,8 @@ func (t *translator) describeShell(hasName bool) composefile.Shell {
 	shell.MayChooseFiles = len(t.invocation.Files) == 0 && !shell.Variables[composefile.FileVariable].IsStated
 	shell.HasChosenFiles = shell.MayChooseFiles && t.isOpen(composefile.FileVariable) && t.variables[composefile.FileVariable] != ""
 	for _, name := range t.project.ServiceNames() {
-		for _, stem := range t.stems(name) {
-			shell.Mounts[stem+".container"] = t.mounts[name]
+		for i := range t.replicas(name) {
+			shell.Mounts[t.replicaStem(name, i+1)+".container"] = t.mounts[name]
 		}
 	}
 	return shell

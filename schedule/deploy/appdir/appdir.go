@@ -40,8 +40,24 @@ func (o Options) forCompose() compose.Options {
 }
 
 // Read reads a directory, or a Compose file as if Invocation.Files named it. After an error, the result has the
-// warnings and the Project as far as they are known.
+// warnings and the Project as far as they are known. Read returns when ctx ends.
 func Read(ctx context.Context, dir string, o Options) (Dir, error) {
+	var d Dir
+	done := make(chan error, 1)
+	go func() { // deploy.Read takes no context; it only reads, and ends by itself
+		var err error
+		d, err = read(ctx, dir, o)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return d, err
+	case <-ctx.Done():
+		return Dir{}, context.Cause(ctx)
+	}
+}
+
+func read(ctx context.Context, dir string, o Options) (Dir, error) {
 	invocation := *cmp.Or(o.Invocation, &compose.Invocation{})
 	if info, err := os.Stat(dir); err == nil && !info.IsDir() {
 		if unit.Mangle(info.Name()) == info.Name() || filepath.Ext(dir) == ".quadlets" {
