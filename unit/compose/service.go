@@ -173,6 +173,7 @@ func (s service) addProcess() {
 	}
 	s.words("command", "Exec", c.Command...)
 	s.assign("environment", "Environment", c.Environment.ToMapping())
+	flag(s.file, "", "--http-proxy", "false") // else the container gets the proxy of the machine, also for other services
 	s.set("user", "User", c.User)
 	for _, group := range c.GroupAdd {
 		flag(s.file, "group_add", "--group-add", group)
@@ -238,12 +239,23 @@ func (s service) addPermissions() {
 		}
 		flag(s.file, from(key), "--"+key, mode)
 	}
-	sysctls := map[string]string{}
-	if c.NetworkMode == "" || c.NetworkMode == "bridge" { // Docker lets each user of a container listen on port 80
-		sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
-	}
+	sysctls := defaultSysctls(c)
 	maps.Copy(sysctls, c.Sysctls)
 	s.assign("sysctls", "Sysctl", sysctls)
+}
+
+// defaultSysctls lets each user of a container listen on port 80 and send a ping, as Docker does.
+func defaultSysctls(c types.ServiceConfig) map[string]string {
+	sysctls := map[string]string{}
+	if !slices.Contains([]string{"", "bridge", "default", "none"}, c.NetworkMode) {
+		return sysctls
+	}
+	sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
+	// The kernel refuses a group that the user namespace lacks. That of Owner=, or of a machine, usually ends at 65535.
+	if c.UserNSMode == "" || c.UserNSMode == "host" {
+		sysctls["net.ipv4.ping_group_range"] = "0 65535"
+	}
+	return sysctls
 }
 
 func (s service) addResources() {
@@ -282,6 +294,9 @@ func (s service) addResources() {
 		if n.value != 0 {
 			s.add(n.origin, n.key, fmt.Sprint(n.value))
 		}
+	}
+	if limits.Pids != 0 { // as under Docker, it replaces the default of systemd
+		s.add("pids_limit", "Service.TasksMax", "infinity")
 	}
 	if reserved.NanoCPUs != 0 {
 		s.add("deploy resources", "X-Fleet.CPU", fmt.Sprintf("%.0fm", reserved.NanoCPUs*1000))

@@ -22,6 +22,14 @@ var (
 	ownTmpfsOptions = strings.Fields(`U tmpcopyup notmpcopyup noswap`)
 )
 
+// withoutCopyUp lets a tmpfs begin empty, as under Docker. Podman would fill it with the files of the image.
+func withoutCopyUp(options []string) []string {
+	if slices.Contains(options, "tmpcopyup") || slices.Contains(options, "notmpcopyup") {
+		return options
+	}
+	return append(options, "notmpcopyup")
+}
+
 // addTmpfs adds an entry of the key tmpfs, such as /cache:uid=1000.
 func (s service) addTmpfs(entry string) {
 	target, list, _ := strings.Cut(entry, ":")
@@ -37,7 +45,7 @@ func (s service) addTmpfs(entry string) {
 		}
 	}
 	if !needsVolume {
-		s.set("tmpfs", "Tmpfs", strings.TrimSuffix(target+":"+strings.Join(options, ","), ":"))
+		s.set("tmpfs", "Tmpfs", target+":"+strings.Join(withoutCopyUp(options), ","))
 		return
 	}
 	// Podman mounts the volume at each start, and unmounts it at each stop. It never changes the options of a

@@ -70,6 +70,9 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	if v.Tmpfs != nil && v.Tmpfs.Mode != 0 {
 		options = append(options, fmt.Sprintf("mode=%o", v.Tmpfs.Mode))
 	}
+	if v.Type == types.VolumeTypeTmpfs {
+		options = withoutCopyUp(options)
+	}
 	target := strings.TrimSuffix(v.Target+":"+strings.Join(slices.DeleteFunc(options, func(o string) bool { return o == "" }), ","), ":")
 	if v.Source == "" && strings.Index(v.Target, ":") == 1 {
 		s.refuse(origin, "Compose takes %q for a path with a drive letter: give the volume a longer name", v.Target)
