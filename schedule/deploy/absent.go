@@ -31,7 +31,8 @@ func (cp *completer) checkAbsent() error {
 		if old == nil {
 			continue
 		}
-		notes, isChanged := completed.Of(cp.cluster.stored(u.Name).File).Sources, cp.isChanged(u)
+		notes := completed.Of(cp.cluster.stored(u.Name).File).Sources
+		isChanged := cp.isChanged(u)
 		for _, use := range cp.serviceOf(u.Name).Uses {
 			switch {
 			case !use.IsAbsent, use.Kind == composefile.ForReplicas:
@@ -66,7 +67,8 @@ func firstReplica(name string) string { return unit.Name(name).Prefix() + unit.N
 
 // replacesValue applies the table above to an absent source.
 func replacesValue(use composefile.Use, notes []composefile.Source, old, next *unit.File) bool {
-	running, coming := linesIn(old, use.Slot), linesIn(next, use.Slot)
+	running := linesIn(old, use.Slot)
+	coming := linesIn(next, use.Slot)
 	lost := slices.DeleteFunc(slices.Clone(running), func(line string) bool { return slices.Contains(coming, line) })
 	switch {
 	case len(running) > 0 && len(lost) == 0:

@@ -91,7 +91,8 @@ func Read(dir fs.FS) (f Folder, err error) {
 		return Folder{}, fmt.Errorf("the folder has %d units, and the limit is %d: split it", len(entries), record.MaxReleaseUnits)
 	}
 	errs := []error{err}
-	hasError, hasWarning := map[string]bool{fmt.Sprint(err): true}, map[Warning]bool{} // units share drop-ins
+	hasError := map[string]bool{fmt.Sprint(err): true} // units share drop-ins
+	hasWarning := map[Warning]bool{}
 	for _, e := range entries {
 		u, warnings, err := check(e)
 		f.Units = append(f.Units, u)

@@ -34,7 +34,8 @@ func (t *translator) replicas(service string) int {
 
 // checkSize refuses a project with too many units. It names the service with the most replicas.
 func (t *translator) checkSize() error {
-	names, units := t.project.ServiceNames(), 0
+	names := t.project.ServiceNames()
+	units := 0
 	for _, name := range names {
 		units += t.replicas(name)
 		if isScheduled(t.project.Services[name]) {

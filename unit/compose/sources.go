@@ -33,6 +33,7 @@ type sources struct {
 	author    fs.FileInfo // of the first
 	documents []document  // of these files, and of the files that they include or extend
 
+	included []string              // the files of include
 	extended map[*yaml.Node]string // the files of extends, by their paths as written
 	envFiles map[string][]envFile  // by service
 
@@ -176,6 +177,7 @@ func (s *sources) readReferences(d document, base string) (err error) {
 				if first == "" {
 					first = path.Dir(name)
 				}
+				s.included = append(s.included, name)
 				variables := check(path.Join(first, ".env"))
 				if errors.Is(variables, fs.ErrNotExist) {
 					variables = nil

@@ -143,7 +143,7 @@ func (s *sources) formulasOf(collection, name string) (all formulas) {
 		switch {
 		case slices.Contains(s.names, d.file):
 			main = append(main, d)
-		case !slices.Contains(slices.Collect(maps.Values(s.extended)), d.file):
+		case slices.Contains(s.included, d.file):
 			included = append(included, d)
 		}
 	}
