@@ -22,8 +22,8 @@ import (
 //	                                   a path that a service writes   one that is only read   an external volume
 //	a record names it                  the service goes there         the same                the same
 //	a machine has it                   the service goes there         the same                the same
-//	a silent machine or an unmounted
-//	disk may have it                   a warning; the service waits   the same                the same
+//	an unmounted disk may have it      a warning; the service waits   the same                the same
+//	a silent machine may have it       an error if the path is new    a warning; it waits     the same
 //	it is missing                      it is created once             a warning; it waits     an error
 //
 // A path that is only read gets no epoch, so nothing could tell an empty folder from a missing disk later.
@@ -39,7 +39,16 @@ type wantedVolume struct {
 type presence struct {
 	exists bool
 	doubt  string // why it may exist all the same, or ""
+	awaits string // a machine that has given no answer, or ""
 	disk   string // the innermost mount point above the path on any machine
+}
+
+// await notes the first machine that has given no answer.
+func (p *presence) await(machine, doubt string) {
+	if p.awaits == "" {
+		p.awaits = machine
+		p.doubt = doubt
+	}
 }
 
 // findFolders does step 2 of a completer.
@@ -71,6 +80,8 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 		p := found[v.Name]
 		about := func(text string) Warning { return v.service.warn("Volume", v.Source, text) }
 		isExternal := !path.IsAbs(v.Name)
+		isNew := !slices.Contains(cp.cluster.stored(v.service.Name).Profile.Paths, v.Name)
+		mayCreate := v.mayCreate && isWritten(v)
 		switch {
 		case isExternal && !p.exists && p.doubt == "":
 			text := fmt.Sprintf("the external volume %s exists on no machine: create it with fleetctl volume import --new --machine MACHINE %[1]s, or remove external", v.Name)
@@ -81,9 +92,15 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 				cp.warnings = append(cp.warnings, about(fmt.Sprintf("the service waits for the external volume %s: %s", v.Name, p.doubt)))
 			}
 		case p.exists:
+		case p.awaits != "" && isNew && mayCreate:
+			text := fmt.Sprintf("%s is not created, because %s: apply again when %s is back, or create the folder on one machine", v.Name, p.doubt, p.awaits)
+			if !announced[v.Name] {
+				announced[v.Name] = true
+				refusals = errors.Join(refusals, about(text).asError())
+			}
 		case p.doubt != "":
 			cp.warnings = append(cp.warnings, about(fmt.Sprintf("%s is not created, because %s: apply again later, or create it on one machine", v.Name, p.doubt)))
-		case !v.mayCreate || !isWritten(v):
+		case !mayCreate:
 			cp.warnings = append(cp.warnings, about(v.Name+" exists on no machine, and no service may create it: the service waits until a machine has it"))
 		default:
 			c.Folders = slices.DeleteFunc(c.Folders, func(f composefile.NewFolder) bool { return f.Path == v.Name && f.Disk != p.disk })
@@ -106,13 +123,19 @@ func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
 	c.Folders = slices.DeleteFunc(c.Folders, func(f composefile.NewFolder) bool { return !slices.Contains(profile.Paths, f.Path) })
 	c.Existing = slices.DeleteFunc(c.Existing, func(name string) bool { return !slices.Contains(external, name) })
 	cp.completions[u.Name] = c
-	if !cp.isChanged(u) && !release.IsDown(cp.status.Units[u.Name].Verdicts) {
+	status := cp.status.Units[u.Name]
+	works := status.Verdict.OK && !release.IsDown(status.Verdicts)
+	if !cp.isChanged(u) && works {
 		return nil
 	}
 	for _, v := range profile.Volumes {
-		isRecorded := slices.ContainsFunc(cp.cluster.volumes, func(r record.Volume) bool { return !r.Forgotten && within(r.Name, v.Name) })
+		isItsRecord := func(r record.Volume) bool {
+			// A unit gets the record with its place, also for a missing path. Only the epoch shows that there was data.
+			mayBeMissing := !works && cp.status.GuardsData && path.IsAbs(r.Name) && r.Epoch == ""
+			return !r.Forgotten && !mayBeMissing && within(r.Name, v.Name)
+		}
 		mustExist := slices.Contains(profile.Paths, v.Name) || slices.Contains(external, v.Name)
-		if mustExist && !isRecorded {
+		if mustExist && !slices.ContainsFunc(cp.cluster.volumes, isItsRecord) {
 			wanted = append(wanted, wantedVolume{Volume: v, service: u, mayCreate: slices.Contains(u.File.Values(composefile.Section, "Create"), v.Source)})
 		}
 	}
@@ -138,7 +161,7 @@ func (cp *completer) askMachines(ctx context.Context, names []string) (_ map[str
 			p.exists = p.exists || answer.Exists
 			switch err := cp.survey.failures[m.ID]; {
 			case err != nil:
-				p.doubt = cmp.Or(p.doubt, fmt.Sprintf("%s may have it (%s)", m.Name(), reasonOf(err)))
+				p.await(m.Name(), fmt.Sprintf("%s may have it (%s)", m.Name(), reasonOf(err)))
 			case answer.IsUnmounted:
 				p.doubt = cmp.Or(p.doubt, "its disk is not mounted on "+m.Name())
 			case len(answer.Disk) > len(p.disk):
@@ -146,7 +169,7 @@ func (cp *completer) askMachines(ctx context.Context, names []string) (_ map[str
 			}
 		}
 		for _, down := range slices.Sorted(maps.Values(cp.survey.down)) {
-			p.doubt = cmp.Or(p.doubt, down+" is down, and may have it")
+			p.await(down, down+" is down, and may have it")
 		}
 		all[name] = p
 	}

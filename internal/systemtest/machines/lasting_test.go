@@ -103,6 +103,6 @@ $ eventually podman ps -aq | wc -l
 \A0\n`)
 	s.powerOff(2)
 	transcript(t, m, `
-$ eventually fleetctl apply -n unsure
+$ eventually ! fleetctl apply -n unsure
 /srv/new is not created, because m3 .*may have it`)
 }
