@@ -219,6 +219,10 @@ func (m *Machine) PID() (int, error) {
 	return pid, nil
 }
 
+// PidsFile turns off Podman's default limit on processes, because the host may keep the pids controller in cgroup v1.
+// Config.Files can replace it with an empty file. On such a host, a container with a limit then fails to start.
+const PidsFile = "/etc/containers/containers.conf.d/lab.conf"
+
 // prepare writes files to the upper layer of the overlay. There they replace files of the host
 // that have the same path.
 func (m *Machine) prepare(c Config) error {
@@ -237,8 +241,7 @@ func (m *Machine) prepare(c Config) error {
 		"/etc/hosts":       {Content: "127.0.0.1 localhost\n"},
 		"/etc/resolv.conf": {Content: "nameserver 127.0.0.53\n"},
 		"/etc/fstab":       {},
-		// The host may keep the pids controller in cgroup v1.
-		"/etc/containers/containers.conf.d/lab.conf": {Content: "[containers]\npids_limit = 0\n"},
+		PidsFile:           {Content: "[containers]\npids_limit = 0\n"},
 		// With cgroup v1, systemd in a container can miss the end of a service, and waits this long.
 		"/etc/systemd/system.conf.d/lab.conf": {Content: "[Manager]\nDefaultTimeoutStopSec=20s\n"},
 		// The boot target starts only the journal and D-Bus.
