@@ -181,6 +181,13 @@ func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet,
 			options[i].Value = "-" + cleanUp
 		}
 	}
+	if !b.MayUseHostNetwork() { // in the input of the generator, the line would change the definition
+		ownHosts, err := r.ownHostsSettings()
+		if err != nil {
+			return err
+		}
+		options = append(options, unit.Option(ownHosts))
+	}
 	main.File, err = unit.NewFile(options)
 	return err
 }

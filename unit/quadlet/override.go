@@ -8,11 +8,16 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// overrideText is a containers.conf(5) for the services of Compose. It has a place for the directory of the hooks.
+// overrideText is a containers.conf(5) for the services of Compose. It has places for a further setting, and
+// for the directory of the hooks.
 //
 // The capabilities are those of Docker. AddCapability= would not do: Podman gives an added capability also to a user
 // who is not root.
+//
+// Docker sets no limit on processes. PidsLimit=-1 would not do: it fails on a machine without the pids controller.
 const overrideText = `[containers]
+pids_limit = 0
+%s
 default_capabilities = [
   "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD",
   "NET_BIND_SERVICE", "NET_RAW", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
@@ -24,8 +29,18 @@ hooks_dir = [%q, {append = true}]
 
 // overrideSettings returns the option that gives these settings to each Podman command of a service.
 func (r *Runner) overrideSettings() (podman.Option, error) {
-	file := filepath.Join(r.cfg.Dir, ".containers.conf")
+	return r.writeOverride(".containers.conf", "")
+}
+
+// ownHostsSettings replaces overrideSettings for a container with a network of its own. As under Docker, its /etc/hosts
+// lacks the lines of the machine: these could hide the name of a service, or lead to 127.0.1.1.
+func (r *Runner) ownHostsSettings() (podman.Option, error) {
+	return r.writeOverride(".containers-own-hosts.conf", `base_hosts_file = "none"`)
+}
+
+func (r *Runner) writeOverride(name, setting string) (podman.Option, error) {
+	file := filepath.Join(r.cfg.Dir, name)
 	variable := podman.Quote("CONTAINERS_CONF_OVERRIDE=" + escapeSpecifiers(file))
 	option := podman.Option{Section: "Service", Name: "Environment", Value: variable}
-	return option, replaceFile(file, fmt.Appendf(nil, overrideText, r.hooksDir()), bundlefile.DefaultMode(false))
+	return option, replaceFile(file, fmt.Appendf(nil, overrideText, setting, r.hooksDir()), bundlefile.DefaultMode(false))
 }

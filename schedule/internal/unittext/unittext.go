@@ -98,7 +98,8 @@ var (
 		`HostName|ImageTag|Internal|IP\w+|LogDriver|NetworkName|NoNewPrivileges|Notify|PidsLimit|Pull|ReadOnly|RunInit|SetWorkingDirectory|ShmSize|` +
 		`StopTimeout|Subnet|Sysctl|Target|TimeoutStopSec|Timezone|Tmpfs|VolumeName|WorkingDir|` +
 		`Check="Health\w+|` + // it comes from the image
-		`PodmanArgs=--(cpu[\w-]*|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
+		`Source|TasksMax|` +
+		`PodmanArgs=--(cpu[\w-]*|http-proxy|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
 )
 
 // maskForCompose shows only the values that are harmless, because a variable of Compose can be in any.
