@@ -422,7 +422,7 @@ func (b *bundler) addImplied() error {
 		}
 		names[".build"] = append(names[".build"], p.All("Image")...)
 	}
-	for _, s := range b.sorted(".volume", ".network", ".image", ".build", ".artifact") {
+	for _, s := range b.implied(slices.Concat(names[".service"], names[".network"], names[".volume"], names[".build"])) {
 		p := b.part(s)
 		isUsed := slices.Contains(names[s.Type()], p.PodmanName())
 		if b.added[s] || !isUsed && !slices.Contains(names[".service"], p.Service()) && !slices.Contains(names[".service"], s.Name) {

@@ -47,7 +47,7 @@ type Skipped struct {
 // .quadlets files, and the unit files of systemd. It does not look for units in directories that a
 // container mounts. It adds a timer for each unit with Schedule=. The error names all invalid files.
 func ReadFolder(dir fs.FS) ([]Entry, []Skipped, error) {
-	f := folder{index: newIndex(dir), links: map[string][]unit.Option{}}
+	f := folder{index: newIndex(dir), links: map[string][]unit.Option{}, isEntry: map[string]bool{}}
 	if err := f.walk(); err != nil {
 		return nil, nil, err
 	}
@@ -95,6 +95,7 @@ type folder struct {
 	*index
 	links   map[string][]unit.Option // from directories such as app.target.wants, by unit
 	entries []Entry
+	isEntry map[string]bool
 	skipped []Skipped
 	errs    []error
 	// misnamed and hidden are the paths that may have a unit file by mistake, the upper ones first.
@@ -110,7 +111,7 @@ func (f *folder) fail(err error) {
 }
 
 func (f *folder) addUnit(name string, s *source) {
-	if slices.ContainsFunc(f.entries, func(e Entry) bool { return e.Name == name }) {
+	if f.isEntry[name] {
 		return
 	}
 	e, err := f.entry(name, s, f.links[name])
@@ -119,6 +120,7 @@ func (f *folder) addUnit(name string, s *source) {
 		return
 	}
 	f.entries = append(f.entries, e)
+	f.isEntry[name] = true
 }
 
 // addRequired adds the units that systemd would start for an entry, though they are no entries yet:
@@ -133,6 +135,9 @@ func (f *folder) addRequired(e Entry) {
 	}
 	for _, link := range unit.ProfileOf(e.Name, e.File).Needs {
 		needed := unit.Name(link.Name)
+		if unit.Name(e.Name).IsQuadlet() && needed.Template() == "" { // neither case below applies
+			continue
+		}
 		for _, s := range f.sorted() {
 			n, p := unit.Name(s.Name), f.part(s)
 			switch {

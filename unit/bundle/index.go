@@ -21,6 +21,9 @@ type index struct {
 	dropIns map[string]*source // by name: "web.container.d/port.conf"
 	parts   map[*source]podman.Part
 
+	bySuffixes map[string][]*source // the results of sorted
+	byAlias    map[string][]*source // see implied; nil until it is needed
+
 	aliasWarnings []aliasWarning // only ReadFolder can judge them
 }
 
@@ -46,6 +49,8 @@ func (x *index) add(s *source) *source {
 	}
 	if byName[s.Name] == nil {
 		byName[s.Name] = s
+		x.bySuffixes = nil
+		x.byAlias = nil
 	}
 	return byName[s.Name]
 }
@@ -120,15 +125,41 @@ func (x *index) part(s *source) podman.Part {
 	return p
 }
 
-// sorted returns the unit files with one of the given suffixes, or all of them.
-func (x *index) sorted(suffixes ...string) (all []*source) {
+// sorted returns the unit files with one of the given suffixes, or all of them. The caller must not change the result.
+func (x *index) sorted(suffixes ...string) []*source {
+	key := strings.Join(suffixes, "")
+	all, isKnown := x.bySuffixes[key]
+	if isKnown {
+		return all
+	}
 	for name, s := range x.units {
 		if suffixes == nil || slices.Contains(suffixes, path.Ext(name)) {
 			all = append(all, s)
 		}
 	}
 	slices.SortFunc(all, func(a, b *source) int { return strings.Compare(a.Name, b.Name) })
+	if x.bySuffixes == nil {
+		x.bySuffixes = map[string][]*source{}
+	}
+	x.bySuffixes[key] = all
 	return all
+}
+
+// implied returns the volumes, networks and images that have one of the names, as a file, in systemd or in Podman.
+func (x *index) implied(names []string) (all []*source) {
+	if x.byAlias == nil {
+		x.byAlias = map[string][]*source{}
+		for _, s := range x.sorted(".volume", ".network", ".image", ".build", ".artifact") {
+			for _, name := range []string{s.Name, x.part(s).Service(), x.part(s).PodmanName()} {
+				x.byAlias[name] = append(x.byAlias[name], s)
+			}
+		}
+	}
+	for _, name := range names {
+		all = append(all, x.byAlias[name]...)
+	}
+	slices.SortFunc(all, func(a, b *source) int { return strings.Compare(a.Name, b.Name) })
+	return slices.Compact(all)
 }
 
 // runsAlone reports whether a file is a unit of the cluster, and not a part of another one.
