@@ -22,8 +22,8 @@ type Project struct {
 	Disabled []string          // the units of the services of other profiles
 	Secrets  map[string]Secret // by their names in the cluster; only those for which the project has a value
 	Shell    Shell
-	// Defaulted has each service by the unit of its first replica, also a service with no replicas.
-	Defaulted map[string]Service
+	// Services has each service by the unit of its first replica, also a service with no replicas.
+	Services map[string]Service
 }
 
 // Service says which values of a service its Compose files do not state.

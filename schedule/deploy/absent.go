@@ -49,7 +49,7 @@ func (cp *completer) checkAbsent() error {
 func (c cluster) checkAbsentReplicas(project composefile.Project) error {
 	var harmful []composefile.Use
 	for _, name := range c.pruned {
-		for _, use := range project.Defaulted[firstReplica(name)].Uses {
+		for _, use := range project.Services[firstReplica(name)].Uses {
 			if !use.IsAbsent || use.Kind != composefile.ForReplicas {
 				continue
 			}

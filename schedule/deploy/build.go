@@ -148,7 +148,7 @@ func (b *builds) detach(ctx context.Context, units []Unit) (warnings []Warning, 
 	return warnings, nil
 }
 
-// readCluster reads the machines, and the sources of the images that the units have now.
+// readCluster finds the machines that can build, and reads the sources of the images that the units have now.
 func (b *builds) readCluster(ctx context.Context, units []Unit) (canBuild bool, _ error) {
 	var ids []string
 	for _, u := range b.cluster.pulled {
@@ -167,13 +167,9 @@ func (b *builds) readCluster(ctx context.Context, units []Unit) (canBuild bool, 
 	if err != nil {
 		return false, fmt.Errorf("read the builds: %w", err)
 	}
-	machines, err := b.client.Machines(ctx)
-	if err != nil {
-		return false, fmt.Errorf("list machines: %w", err)
-	}
-	for _, m := range machines {
+	for _, m := range b.cluster.machines {
 		if m.Facts["podman"] != "" && m.Facts["arch"] != "" {
-			b.machines = append(b.machines, m.Stored())
+			b.machines = append(b.machines, m)
 		}
 	}
 	return true, nil

@@ -66,13 +66,9 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 		return nil, err
 	}
 	cp.noteSources()
-	machines, err := client.Machines(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list machines: %w", err)
-	}
-	for _, m := range machines {
+	for _, m := range c.machines {
 		if m.Facts["podman"] != "" {
-			cp.machines = append(cp.machines, m.Stored())
+			cp.machines = append(cp.machines, m)
 		}
 	}
 	if err := cp.findFolders(ctx); err != nil {

@@ -230,7 +230,7 @@ func (p *Plan) propose(ctx context.Context, client *api.Client, f Folder, units 
 	if err := p.preview(all); err != nil {
 		return nil, nil, err
 	}
-	if p.completer, err = newCompleter(ctx, client, c, c.status, all[:len(units)], f.project.Defaulted); err != nil {
+	if p.completer, err = newCompleter(ctx, client, c, c.status, all[:len(units)], f.project.Services); err != nil {
 		return nil, nil, err
 	}
 	p.Warnings = distinct.Append(p.Warnings, p.completer.warnings...)

@@ -86,11 +86,20 @@ func (s *dataSearch) run(ctx context.Context, units map[string]Unit, changed []s
 		return r, err
 	}
 	var l *layout.Layout
+	var places map[string]placement // by unit; from l
 	for _, w := range wanted {
 		if l == nil {
 			l = layout.New(sortedUnits(after), s.survey.machines, records)
+			places = map[string]placement{}
 		}
-		q := s.newQuestion(units[w.user], w.Volume, after, l, records)
+		if _, isKnown := places[w.user]; !isKnown {
+			group := append(l.Group(w.user), w.user)
+			place := s.placementOf(group, after, l)
+			for _, name := range group {
+				places[name] = place
+			}
+		}
+		q := question{dataSearch: s, placement: places[w.user], source: units[w.user], user: after[w.user], volume: w.Volume, after: after, records: records}
 		if q.isRecorded() {
 			continue
 		}
@@ -221,30 +230,33 @@ func warnAboutLooseState(source Unit, u record.Unit) []Warning {
 // question is one volume of one unit in a dataSearch.
 type question struct {
 	*dataSearch
+	placement
 	source  Unit
 	user    record.Unit
 	volume  unit.Volume
 	after   map[string]record.Unit
 	records []record.Volume
+}
 
-	home     string           // ID of the machine that has the other data of the unit's group, or ""
+// placement says where the group of a unit can run.
+type placement struct {
+	home     string           // ID of the machine that has the other data of the group, or ""
 	isChosen bool             // a rule of the group names one machine
 	allowed  []record.Machine // the machines that are up, and may get the group
 }
 
-func (s *dataSearch) newQuestion(source Unit, v unit.Volume, after map[string]record.Unit, l *layout.Layout, records []record.Volume) question {
-	q := question{dataSearch: s, source: source, user: after[source.Name], volume: v, after: after, records: records}
-	q.allowed = slices.Clone(s.survey.machines)
-	for _, name := range append(l.Group(source.Name), source.Name) {
+func (s *dataSearch) placementOf(group []string, after map[string]record.Unit, l *layout.Layout) placement {
+	p := placement{allowed: slices.Clone(s.survey.machines)}
+	for _, name := range group {
 		rules := after[name].Schedulable()
-		q.home = cmp.Or(q.home, l.Home(name).Machine)
-		q.isChosen = q.isChosen || rules.MachineID != "" || len(rules.Metadata["hostname"]) == 1
-		q.allowed = slices.DeleteFunc(q.allowed, func(m record.Machine) bool { return !allows(rules, m) })
+		p.home = cmp.Or(p.home, l.Home(name).Machine)
+		p.isChosen = p.isChosen || rules.MachineID != "" || len(rules.Metadata["hostname"]) == 1
+		p.allowed = slices.DeleteFunc(p.allowed, func(m record.Machine) bool { return !allows(rules, m) })
 	}
-	if q.home != "" {
-		q.allowed = slices.DeleteFunc(slices.Clone(s.survey.machines), func(m record.Machine) bool { return m.ID != q.home })
+	if p.home != "" {
+		p.allowed = slices.DeleteFunc(slices.Clone(s.survey.machines), func(m record.Machine) bool { return m.ID != p.home })
 	}
-	return q
+	return p
 }
 
 // isConfined reports whether the unit can run on only one machine.

@@ -123,7 +123,7 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	for _, name := range s.disabled {
 		facts.Disabled = append(facts.Disabled, t.stem(name)+".container")
 	}
-	facts.Defaulted = t.describeServices()
+	facts.Services = t.describeServices()
 	return &Project{Name: project.Name, Warnings: s.warnings, FromShell: slices.Sorted(slices.Values(s.taken)), facts: facts, sources: s, files: t.files}, nil
 }
 

@@ -21,24 +21,44 @@ type writer struct {
 
 // checkVolumes refuses a new writer of the data of another application.
 func checkVolumes(o *outcome) {
-	var writers []writer
-	isListed := map[[3]string]bool{} // replicas count once
-	for _, u := range o.after {
-		for _, v := range layout.DataWrittenBy(u) {
-			if key := [3]string{string(u.Application), record.SiteOwner(u.Name), v.Name}; !isListed[key] {
-				isListed[key] = true
-				writers = append(writers, writer{u, v})
-			}
-		}
-	}
 	written := o.writtenBefore()
+	foreign := map[record.ApplicationName]foreignData{}
 	for _, u := range o.changed {
 		for _, v := range layout.DataWrittenBy(u) {
-			if !written[writing{u.Application, v.Name}] {
-				o.claimVolume(writer{u, v}, writers)
+			if written[writing{u.Application, v.Name}] {
+				continue
+			}
+			if _, isKnown := foreign[u.Application]; !isKnown {
+				foreign[u.Application] = o.foreignTo(u)
+			}
+			o.claimVolume(writer{u, v}, foreign[u.Application])
+		}
+	}
+}
+
+// foreignData is the data of other applications.
+type foreignData struct {
+	owners  []writer // those that declare no sharing
+	records []record.Volume
+}
+
+func (o *outcome) foreignTo(u record.Unit) (d foreignData) {
+	for _, other := range o.after {
+		if !o.isForeign(u, other.Application) {
+			continue
+		}
+		for _, v := range layout.DataWrittenBy(other) {
+			if !layout.DeclaresSharing(other, v) {
+				d.owners = append(d.owners, writer{other, v})
 			}
 		}
 	}
+	for _, v := range o.Volumes {
+		if !v.Forgotten && o.isForeign(u, v.Application) {
+			d.records = append(d.records, v)
+		}
+	}
+	return d
 }
 
 // writing says that an application writes a volume.
@@ -68,7 +88,7 @@ func (o *outcome) writtenBefore() map[writing]bool {
 }
 
 // claimVolume judges a writer whose application has not written the volume so far.
-func (o *outcome) claimVolume(w writer, writers []writer) {
+func (o *outcome) claimVolume(w writer, foreign foreignData) {
 	at := Place{Unit: w.Name, Keys: []string{"Volume", "Mount", "ExecStart"}, Value: w.volume.Source}
 	if slices.Contains(w.Profile.StateDirectories, w.volume.Name) {
 		at = lineOf(w.Unit, "StateDirectory", "")
@@ -77,21 +97,17 @@ func (o *outcome) claimVolume(w writer, writers []writer) {
 	if w.volume.IsFolder() {
 		name = w.volume.Source
 	}
-	rival := slices.IndexFunc(writers, func(other writer) bool {
-		isOwner := !layout.DeclaresSharing(other.Unit, other.volume)
-		return isOwner && o.isForeign(w.Unit, other.Application) && w.volume.Overlaps(other.volume.Name)
-	})
-	left := slices.IndexFunc(o.Volumes, func(v record.Volume) bool {
-		isInside := v.Name == w.volume.Name || strings.HasPrefix(v.Name, w.volume.Name+"/")
-		return isInside && !v.Forgotten && o.isForeign(w.Unit, v.Application)
+	rival := slices.IndexFunc(foreign.owners, func(other writer) bool { return w.volume.Overlaps(other.volume.Name) })
+	left := slices.IndexFunc(foreign.records, func(v record.Volume) bool {
+		return v.Name == w.volume.Name || strings.HasPrefix(v.Name, w.volume.Name+"/")
 	})
 	var reason string
 	switch {
 	case left >= 0:
-		v := o.Volumes[left]
+		v := foreign.records[left]
 		reason = fmt.Sprintf("%s has the data that the application %s has written on %s", name, v.Application, v.Where())
 	case rival >= 0:
-		reason = fmt.Sprintf("%s has the data of the application %s", name, writers[rival].Application)
+		reason = fmt.Sprintf("%s has the data of the application %s", name, foreign.owners[rival].Application)
 	default:
 		return
 	}
@@ -99,12 +115,12 @@ func (o *outcome) claimVolume(w writer, writers []writer) {
 	case w.Application == "", layout.DeclaresSharing(w.Unit, w.volume), rival < 0 && o.TakeOver:
 		o.note(at, "%s", reason)
 	case rival >= 0:
-		reason = fmt.Sprintf("%s, and %s still writes it", reason, writers[rival].Name)
-		o.refuseClaim(at, writers[rival].Name, reason, "%s; if both applications may write it, %s", adviseOwnVolume(w), adviseSharing(w))
+		reason = fmt.Sprintf("%s, and %s still writes it", reason, foreign.owners[rival].Name)
+		o.refuseClaim(at, foreign.owners[rival].Name, reason, "%s; if both applications may write it, %s", adviseOwnVolume(w), adviseSharing(w))
 	default:
 		reason = fmt.Sprintf("%s, and this is the application %s", reason, w.Application)
 		const advice = "%s; to continue with that data, " + setName + " %s, or " + setTakeOver
-		o.refuseClaim(at, "", reason, advice, adviseOwnVolume(w), o.Volumes[left].Application)
+		o.refuseClaim(at, "", reason, advice, adviseOwnVolume(w), foreign.records[left].Application)
 	}
 }
 
