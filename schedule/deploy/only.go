@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// narrow returns the units for PlanOptions.Only: the named services with their replicas and triggers, and all that
+// narrow returns the units for Folder.Only: the named services with their replicas and triggers, and all that
 // they depend on. Of the pruned units it keeps only the surplus of these services.
 func (p *Plan) narrow(units []Unit, names []string) ([]Unit, error) {
 	parsed, err := parseUnits(units)

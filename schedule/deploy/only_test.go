@@ -24,8 +24,13 @@ secrets: {key: {file: key.txt}}
 		for _, name := range []string{"shop-web.container", "shop-web@2.container"} {
 			w.ok(w.client.SetDesiredState(w.Context(), name, record.Loaded))
 		}
-		planned := func(only ...string) string {
-			plan, err := deploy.NewPlan(w.Context(), w.client, w.readProject("shop", project(17, 1)), deploy.PlanOptions{Only: only, StartEmpty: true})
+		planFor := func(only string) (*deploy.Plan, error) {
+			folder := w.readProject("shop", project(17, 1))
+			folder.Only = []string{only}
+			return deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{StartEmpty: true})
+		}
+		planned := func(only string) string {
+			plan, err := planFor(only)
 			if err != nil {
 				return err.Error()
 			}
@@ -36,7 +41,9 @@ secrets: {key: {file: key.txt}}
 		w.want(planned("report"), `\[\] \[load shop-report.container\]`)
 		w.want(planned("dbb"), `the folder has no service "dbb"; it has db, report, web`)
 
-		w.ok(w.applyProject("shop", project(17, 1), deploy.PlanOptions{Only: []string{"db"}, StartEmpty: true}))
+		plan, err := planFor("db")
+		w.ok(err)
+		w.ok(plan.Apply(w.limited(), w.client, deploy.WaitOptions{}))
 		w.want(w.where("shop-web.container")+w.where("shop-web@2.container"), "")
 		w.want(w.storedText("shop-db.container"), ".*db:17.*")
 		w.ok(w.applyProject("shop", project(17, 1), deploy.PlanOptions{}))

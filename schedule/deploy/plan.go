@@ -68,9 +68,6 @@ type PlanOptions struct {
 	// Application is the name of the application. Default: the name of the application of which the folder
 	// has all units, or Folder.Name. Without a name, new units belong to no application.
 	Application string
-	// Only limits the plan to some services or units, with the services that they depend on. All other units stay as
-	// they are, also stopped ones. It cannot be combined with Prune.
-	Only []string
 	// TakeOver lets the folder replace units of other applications, and take their sites, the names of their secrets,
 	// and the data that they no longer write.
 	TakeOver bool
@@ -109,15 +106,15 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 //  4. It looks for data that the changes would leave behind or replace.
 func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, scope *runScope) (_ *Plan, err error) {
 	defer func() { err = locateFaults(f.generated, err) }()
-	if o.Only != nil && o.Prune {
-		return nil, flagtext.Errorf("{PlanOptions.Only|--only} leaves the other units alone, so it cannot be combined with {Prune|--prune}")
+	if f.Only != nil && o.Prune {
+		return nil, flagtext.Errorf("{Folder.Only|--only} leaves the other units alone, so it cannot be combined with {PlanOptions.Prune|--prune}")
 	}
 	p := &Plan{units: map[string]Unit{}, applications: map[string]record.ApplicationName{}}
 	if p.before, err = readForPlan(ctx, client); err != nil {
 		return nil, err
 	}
 	id := p.before.identify(f, o)
-	left := p.findPruned(f, id, o, scope == nil && o.Only == nil)
+	left := p.findPruned(f, id, o, scope == nil && f.Only == nil)
 	units, err := p.completeFiles(f, id, o)
 	if err != nil {
 		return nil, err
@@ -125,8 +122,8 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	switch {
 	case scope != nil:
 		units = scope.narrow(units, p.before)
-	case o.Only != nil:
-		if units, err = p.narrow(units, o.Only); err != nil {
+	case f.Only != nil:
+		if units, err = p.narrow(units, f.Only); err != nil {
 			return nil, err
 		}
 	}

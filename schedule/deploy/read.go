@@ -44,6 +44,9 @@ type Folder struct {
 	// Commit is the Git commit that the release of the folder records, or "". [ReadDir] sets a text such as "3f9a1c2", or
 	// "3f9a1c2-dirty" if the folder has changes. It asks the program git, which runs nothing that the repository names.
 	Commit string
+	// Only limits a plan to some services or units, with the services that they depend on. All other units stay as
+	// they are, also stopped ones. It cannot be combined with PlanOptions.Prune.
+	Only []string
 	// Skipped is nil unless the folder also has a Compose file. Set it to nil to ignore that file.
 	Skipped *SkippedCompose
 

@@ -14,9 +14,11 @@ import (
 // deployedLimit is the time for the store to tell about a deploy. A machine without the store sees none.
 const deployedLimit = 5 * time.Second
 
-// deployed returns the file that a user is deploying to a unit, or nil. The Runners refuse some files only then: a
-// refusal fails a deploy, but would keep a unit down after a rollback, a restore or a reboot.
-func (f *Fleet) deployed(ctx context.Context, name string) *unit.File {
+// deploys finds the deploys of units in their rollouts and releases.
+type deploys struct{ *Fleet }
+
+// Deployed implements [unit.Deploys].
+func (f deploys) Deployed(ctx context.Context, name string) *unit.File {
 	ctx, cancel := context.WithTimeout(ctx, deployedLimit)
 	defer cancel()
 	hash, err := f.deployedHash(ctx, twin.Original(name))
@@ -31,7 +33,7 @@ func (f *Fleet) deployed(ctx context.Context, name string) *unit.File {
 	return file
 }
 
-func (f *Fleet) deployedHash(ctx context.Context, name string) (none unit.Hash, _ error) {
+func (f deploys) deployedHash(ctx context.Context, name string) (none unit.Hash, _ error) {
 	u, err := f.cfg.records().Unit(ctx, name)
 	if err != nil {
 		return none, err

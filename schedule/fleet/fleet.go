@@ -268,7 +268,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if _, err := os.Stat(quadlet.DefaultGenerator); err != nil {
 		cfg.Logger.Info("this machine cannot run containers", "missing", quadlet.DefaultGenerator)
 	}
-	cfg.Systemd.Deployed = f.deployed
+	cfg.Systemd.Deploys = deploys{f}
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
@@ -277,7 +277,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 		Patience: 2 * time.Second,
 		Overlay:  cfg.Node.Overlay,
 		Address:  cfg.Machine.PublicIP,
-		Deployed: f.deployed,
+		Deploys:  deploys{f},
 	})
 	return err
 }

@@ -65,10 +65,10 @@ type Config struct {
 	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
 	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
 	Address netip.Addr
-	// Deployed returns the file that a user is deploying to a unit, or nil. Load refuses such a deploy if it would replace
+	// Deploys says which Load is a deploy. Load refuses a deploy if it would replace
 	// a file that a container has made or changed in DataDir, unless [unit.File.Overwrites]. Any other Load, such as
 	// that of a rollback, leaves the container's file in place. Default: each Load is a deploy.
-	Deployed func(ctx context.Context, name string) *unit.File
+	Deploys unit.Deploys
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,

@@ -34,10 +34,10 @@ func (a arrival) mayOverwrite() bool { return a.overwrites && a.isDeploy() }
 
 func (r *Runner) arrivalOf(ctx context.Context, u unit.Unit) arrival {
 	isDeploy := func() bool {
-		if r.cfg.Deployed == nil {
+		if r.cfg.Deploys == nil {
 			return true
 		}
-		f := r.cfg.Deployed(ctx, u.Name)
+		f := r.cfg.Deploys.Deployed(ctx, u.Name)
 		return f != nil && maps.Equal(shippedVersions(u), shippedVersions(unit.Unit{Name: u.Name, File: f}))
 	}
 	return arrival{isDeploy: sync.OnceValue(isDeploy), overwrites: u.File.Overwrites()}

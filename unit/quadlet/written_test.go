@@ -32,10 +32,10 @@ func (b *bench) write(list string) {
 // goBack loads a unit that no user is deploying.
 func (b *bench) goBack(u unit.Unit) {
 	b.t.Helper()
-	b.cfg.Deployed = func(context.Context, string) *unit.File { return b.notesWith("", "failed=1").File }
+	b.cfg.Deploys = deployOf{b.notesWith("", "failed=1").File}
 	b.open()
 	b.must(b.replace(u))
-	b.cfg.Deployed = nil
+	b.cfg.Deploys = nil
 	b.open()
 }
 
@@ -143,3 +143,8 @@ func TestAMovedFolderIsGuardedAsBefore(t *testing.T) {
 	}
 	target.wantFiles("after the move", notesData, "a=2 db=mine")
 }
+
+// deployOf says that a user deploys one file to each unit.
+type deployOf struct{ file *unit.File }
+
+func (d deployOf) Deployed(context.Context, string) *unit.File { return d.file }

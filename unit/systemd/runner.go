@@ -48,9 +48,9 @@ type Config struct {
 	User bool
 	// Logger logs lost connections to systemd. Default: no logging.
 	Logger *slog.Logger
-	// Deployed returns the file that a user is deploying to a unit, or nil. Load refuses a timer with an
-	// unreadable time only for such a deploy. Default: each Load is one.
-	Deployed func(ctx context.Context, name string) *unit.File
+	// Deploys says which Load is a deploy. Only then does Load refuse a timer with an unreadable time. Default: each
+	// Load is one.
+	Deploys unit.Deploys
 }
 
 // Runner runs units with systemd. It implements [unit.Runner].

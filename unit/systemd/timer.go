@@ -20,7 +20,7 @@ func (r *Runner) checkTimer(ctx context.Context, u unit.Unit) error {
 	if at < 0 {
 		return nil
 	}
-	if r.cfg.Deployed != nil && !slices.Equal(r.cfg.Deployed(ctx, u.Name).Values("Timer", "OnCalendar"), times) {
+	if r.cfg.Deploys != nil && !slices.Equal(r.cfg.Deploys.Deployed(ctx, u.Name).Values("Timer", "OnCalendar"), times) {
 		return nil // the timer has run with its other lines so far
 	}
 	return fmt.Errorf("systemd cannot read the time %q: correct it, or install its zone on this machine with the latest package tzdata", times[at])

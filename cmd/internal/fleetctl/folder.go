@@ -95,9 +95,10 @@ func (c *folderFlags) plan(ctx context.Context, a *app, failure string) (*deploy
 	if c.Pull {
 		a.progress("Pulling the latest images")
 	}
+	folder.Only = c.Only
 	plan, err := deploy.NewPlan(ctx, a.api, folder, deploy.PlanOptions{
 		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner, StartEmpty: c.StartEmpty,
-		Overwrite: c.Overwrite, Only: c.Only,
+		Overwrite: c.Overwrite,
 	})
 	return plan, a.failEach(ctx, failure, err)
 }
