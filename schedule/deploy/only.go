@@ -39,9 +39,8 @@ func (p *Plan) narrow(units []Unit, names []string) ([]Unit, error) {
 	}
 	for i := 0; i < len(open); i++ {
 		u := open[i]
-		choose(func(other record.Unit) bool {
-			return isRequiredBy(other, u) || isTrigger(other.Name) && isRequiredBy(u, other)
-		})
+		choose(func(other record.Unit) bool { return isRequiredBy(other, u) })
+		choose(func(other record.Unit) bool { return isTrigger(other.Name) && isRequiredBy(u, other) })
 	}
 	p.before.pruned = slices.DeleteFunc(p.before.pruned, func(name string) bool {
 		return !isChosen[serviceOf(cmp.Or(p.before.units[name].Profile.ScheduleOf, name))]
@@ -59,7 +58,9 @@ func namesForOnly(u record.Unit) []string {
 // isRequiredBy reports whether a user cannot start without a unit.
 func isRequiredBy(u, user record.Unit) bool {
 	return user.Profile.Compose.Awaits(u.Name) || slices.ContainsFunc(user.Profile.Needs, func(l unit.Link) bool {
-		return (l.IsRequired() || l.Key == "Network") && (l.Name == u.Name || slices.Contains(u.Profile.Names, l.Name))
+		isHard := l.IsRequired() || l.Key == "Network"
+		namesIt := l.Name == u.Name || slices.Contains(u.Profile.Names, l.Name)
+		return isHard && namesIt
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -185,6 +186,10 @@ func TestAProjectCannotTakeThePortsOfHTTPS(t *testing.T) {
 		w.ok(w.applyProject("blog", blog, deploy.PlanOptions{}))
 		const n8n = "services:\n  traefik:\n    image: traefik\n    ports: [\"80:80\", \"443:443\"]"
 		w.wantRefusal("n8n", n8n, "compose.yaml:4", "port 443 belongs to the proxy that serves HTTPS for all sites: remove this port, and give the option Host")
+
+		single := w.onDisk("single", "-- proxy.container --\n[Container]\nImage=traefik\nPublishPort=443:443\n")
+		_, err := deploy.Upload(w.Context(), w.client, filepath.Join(single, "proxy.container"), deploy.UploadOptions{})
+		w.want(err, "proxy.container: line 3: port 443 belongs to the proxy.*")
 
 		// An earlier release has stored such a unit, and its user has unloaded it.
 		u := w.readProject("n8n", n8n).Units[0]

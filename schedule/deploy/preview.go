@@ -72,15 +72,16 @@ func (p *Plan) preview(units []Unit) error {
 	return nil
 }
 
-// previewAlone is preview for a unit that goes to the cluster by itself.
-func previewAlone(ctx context.Context, client *api.Client, u Unit, desired record.State) error {
-	next, err := record.Unit{Name: u.Name, DesiredState: desired}.WithFile(u.File)
-	if err != nil || !proposal.NeedsAll(next) { // the server says all else
+// explainRefusal returns the reasons against a single unit with their files and lines, which the server does not know. It
+// returns nil if it finds none, and the answer of the server then stands.
+func explainRefusal(ctx context.Context, client *api.Client, u Unit) error {
+	next, err := record.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
+	if err != nil || !proposal.NeedsAll(next) {
 		return nil
 	}
 	c, err := readForPlan(ctx, client)
 	if err != nil {
-		return err
+		return nil
 	}
 	next.Application = c.applicationOf(u.Name)
 	_, err = proposal.Admit(c.forProposal(), proposal.Proposal{Kind: proposal.Single, Application: next.Application, Put: []record.Unit{next}})

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +20,10 @@ import (
 
 // applyUnits sends the changes in the stages of a release, and waits for the units and their sites.
 func (p *Plan) applyUnits(ctx context.Context, c *api.Client, o WaitOptions) error {
-	if err := cmp.Or(p.storeSecrets(ctx, c, o), p.recordApplications(ctx, c)); err != nil {
+	if err := p.storeSecrets(ctx, c, o); err != nil {
+		return err
+	}
+	if err := p.recordApplications(ctx, c); err != nil {
 		return err
 	}
 	t := p.newTracker(o)

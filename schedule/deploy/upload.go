@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -192,14 +193,17 @@ func (u *uploader) put(ctx context.Context, name string, f localFile, desired re
 		}
 		f.File = c.version(name, f.File)
 	}
-	source := Unit{Entry: bundle.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}}
-	if err := previewAlone(ctx, u.api, source, desired); err != nil {
-		return err
-	}
 	if err := u.findData(ctx, name, f); err != nil {
 		return err
 	}
-	if err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired)); err != nil {
+	err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired))
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == http.StatusBadRequest {
+		source := Unit{Entry: bundle.Entry{Unit: unit.Unit{Name: name, File: f.File}, Sources: f.sources}, DesiredState: desired}
+		if faults := explainRefusal(ctx, u.api, source); faults != nil {
+			return faults
+		}
+	}
+	if err != nil {
 		return fmt.Errorf("failed creating unit %s: %w", name, err)
 	}
 	return nil

@@ -135,7 +135,9 @@ type goal struct {
 func (p *Plan) goals(o WaitOptions, isReleased bool) (all []goal) {
 	isUntried := map[string]bool{}
 	for _, c := range p.Changes {
-		isUntried[c.Unit] = c.Verb == record.Start && !(isReleased && (c.step.IsNewFile || p.Rollback != nil))
+		getsFile := c.step.IsNewFile || p.Rollback != nil
+		hasHadTrial := isReleased && getsFile
+		isUntried[c.Unit] = c.Verb == record.Start && !hasHadTrial
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.units)) {
 		u := p.units[name]

@@ -28,7 +28,8 @@ func (r *releases) passFrontends(ctx context.Context, run *releaseRun) (isDone b
 	for _, s := range run.entry.Work.Steps {
 		u, _ := r.cache.Unit(s.Unit)
 		for _, f := range slices.Concat(s.Takes, hosts) {
-			isOwner := u.DesiredState == record.Launched && !s.Yields && s.Verb != record.Destroy && layout.HasFrontend(u, f)
+			isLeaving := s.Yields || s.Verb == record.Destroy
+			isOwner := u.DesiredState == record.Launched && !isLeaving && layout.HasFrontend(u, f)
 			if !isOwner || run.layout().TakesRequests(u, r.cache.States(u.Name), f) {
 				continue
 			}

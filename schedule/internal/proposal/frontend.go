@@ -48,7 +48,9 @@ func checkFrontends(o *outcome) {
 func (o *outcome) claimFrontend(u record.Unit, r unit.Route, rival record.Unit) {
 	at := placeOf(u, r)
 	reason := fmt.Sprintf("%s is not possible: %s belongs to %s", at.Keys[0], r.Frontend, describe(rival, u.Application))
-	canTake := r.Host != "" && u.Application != "" && o.Kind == Whole && rival.Application != u.Application && !o.isProposed[rival.Name]
+	isRelease := o.Kind == Whole && u.Application != ""
+	isOfOthers := rival.Application != u.Application && !o.isProposed[rival.Name]
+	canTake := r.Host != "" && isRelease && isOfOthers
 	switch {
 	case canTake && o.TakeOver:
 		o.hosts = distinct.Append(o.hosts, r.Frontend)

@@ -112,7 +112,8 @@ func Admit(c Cluster, p Proposal) (Admitted, error) {
 // NeedsAll reports whether Admit compares a Single unit with the other units and the machines.
 func NeedsAll(u record.Unit) bool {
 	hasData := u.Application != "" && len(layout.DataWrittenBy(u)) > 0
-	return u.Options.Routes != nil || u.Options.Ports != nil || u.Profile.Networks != nil || hasData || broughtSecrets(u) != nil
+	isReachable := u.Options.Routes != nil || u.Options.Ports != nil || u.Profile.Networks != nil
+	return isReachable || hasData || broughtSecrets(u) != nil
 }
 
 // NeedsLevel reports whether Admit asks for the level of the cluster for a Single unit.

@@ -89,7 +89,8 @@ func checkNetworkNames(o *outcome) {
 		for _, from := range exposing[name] {
 			for _, to := range named[name] {
 				isNeighbour := slices.ContainsFunc(from.Profile.Networks, func(n unit.Network) bool { return n.Name == to.network.Name })
-				if from.Name == to.Name || isNeighbour || !from.network.Overlay && !to.network.Overlay {
+				spansMachines := from.network.Overlay || to.network.Overlay
+				if from.Name == to.Name || isNeighbour || !spansMachines {
 					continue
 				}
 				blamed := from.Name
