@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -117,10 +118,11 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 	must(0, reg.CreateUnit(ctx, "db.container", container("db"), record.Launched))
 	must(0, reg.RollOut(ctx, "db.container", container("db:2")))
 	untied := container("db", unit.Option{Section: "X-Fleet", Name: "Untie", Value: "rows"})
+	public := (*registry.Registry)(reg)
 	for what, err := range map[string]error{
-		"create":   reg.CreateUnit(ctx, "other.container", untied, record.Launched),
-		"replace":  reg.ReplaceUnit(ctx, "db.container", untied, record.Launched),
-		"roll out": reg.RollOut(ctx, "db.container", untied),
+		"create":   public.CreateUnit(ctx, "other.container", untied, record.Launched),
+		"replace":  public.ReplaceUnit(ctx, "db.container", untied, record.Launched),
+		"roll out": public.RollOut(ctx, "db.container", untied),
 	} {
 		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 6") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
@@ -130,5 +132,5 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 		t.Error("a refusal has ended the rollout")
 	}
 	must(reg.Join(ctx, record.Machine{ID: "old", Identity: "old"}, "", time.Hour))
-	must(0, reg.RollOut(ctx, "db.container", untied))
+	must(0, public.RollOut(ctx, "db.container", untied))
 }
