@@ -29,8 +29,8 @@ type Error struct {
 	Message string `json:"message"`
 	// Reason tells programs more than Code. It may be empty. See [Error.Is].
 	Reason string `json:"reason,omitempty"`
-
-	plainMessage string // Message without flags; empty if it is the same
+	// PlainMessage is Message without flags. It is empty if it is the same.
+	PlainMessage string `json:"plainMessage,omitempty"`
 }
 
 // ReasonMachineNotFound is the Error.Reason for a machine that is unknown, or is down.
@@ -50,7 +50,7 @@ func (e *Error) Unwrap() error {
 	if e.Message == "" {
 		return flagtext.Errorf("{HTTP status|googleapi: got HTTP response code} %d", e.Code)
 	}
-	return flagtext.Errorf("{HTTP status|googleapi: Error} %d: {%[2]s|%[3]s}", e.Code, cmp.Or(e.plainMessage, e.Message), e.Message)
+	return flagtext.Errorf("{HTTP status|googleapi: Error} %d: {%[2]s|%[3]s}", e.Code, cmp.Or(e.PlainMessage, e.Message), e.Message)
 }
 
 // Is matches [ErrNotFound] and [ErrConflict]. An error with code 404 also matches record.ErrMachineNotFound if it is
@@ -87,12 +87,12 @@ func (e *Error) body() (b errorBody) {
 	b.Error.Code = e.Code
 	b.Error.Message = e.Message
 	b.Error.Reason = e.Reason
-	b.Error.PlainMessage = e.plainMessage
+	b.Error.PlainMessage = e.PlainMessage
 	return b
 }
 
 func (b errorBody) decode() *Error {
-	return &Error{Code: b.Error.Code, Message: b.Error.Message, Reason: b.Error.Reason, plainMessage: b.Error.PlainMessage}
+	return &Error{Code: b.Error.Code, Message: b.Error.Message, Reason: b.Error.Reason, PlainMessage: b.Error.PlainMessage}
 }
 
 func failure(code int, message string) *Error { return &Error{Code: code, Message: message} }
@@ -101,7 +101,7 @@ func failure(code int, message string) *Error { return &Error{Code: code, Messag
 func failureOf(code int, err error) *Error {
 	e := failure(code, flagtext.Of(err))
 	if plain := err.Error(); plain != e.Message {
-		e.plainMessage = plain
+		e.PlainMessage = plain
 	}
 	return e
 }

@@ -341,6 +341,32 @@ func TestASitePassesToAnotherApplication(t *testing.T) {
 	})
 }
 
+func TestAFailedTakeOverLeavesTheSiteToItsOwner(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableServices(nil)
+		w.folderName = "old"
+		w.deploy(served("old", "Host=shop.example\nMachineID=m1"))
+		w.folderName = "new"
+		next := files(served("new", "Host=shop.example\nMachineID=m2"))
+		w.powerOff("m2")
+		time.Sleep(time.Minute)
+		_, err := w.apply(next, deploy.PlanOptions{TakeOver: true})
+		w.want(err, ".*new.service.*")
+		w.powerOn("m2")
+		time.Sleep(time.Minute)
+		w.want(w.where("new.service"), "m2")
+
+		w.ok(w.client.SetDesiredState(w.Context(), "old.service", record.Loaded))
+		time.Sleep(time.Minute)
+		w.want(w.site("shop.example"), "503")
+		_, err = w.apply(next, deploy.PlanOptions{})
+		w.want(err, ".*belongs to old.service of the application old.*")
+		_, err = w.apply(next, deploy.PlanOptions{TakeOver: true})
+		w.ok(err)
+		w.want(w.site("shop.example"), "new")
+	})
+}
+
 func TestASiteCanBeTakenFromAnApplicationThatIsDown(t *testing.T) {
 	for _, fault := range []func(w *world){
 		func(w *world) { w.powerOff("m1") },

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -260,14 +261,8 @@ func (p *Plan) isSparedBy(r record.Release) bool {
 func commitError(application record.ApplicationName, err error) error {
 	refusal, ok := errors.AsType[*api.Error](err)
 	if ok && refusal.Code < http.StatusInternalServerError {
-		return refusedError{refusal}
+		plain := cmp.Or(refusal.PlainMessage, refusal.Message)
+		return flagtext.Errorf("{%[1]s|%[2]s}; no unit was changed%.0[3]w", plain, refusal.Message, refusal)
 	}
 	return fmt.Errorf("commit the release: %w; the cluster carries out all of it or nothing, see: fleetctl releases %s", err, application)
 }
-
-// refusedError is a release that the server has refused.
-type refusedError struct{ refusal *api.Error }
-
-func (e refusedError) Error() string { return e.refusal.Message + "; no unit was changed" }
-
-func (e refusedError) Unwrap() error { return e.refusal }

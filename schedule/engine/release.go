@@ -251,6 +251,9 @@ func (r *releases) succeed(ctx context.Context, run *releaseRun) error {
 	}
 	r.log.Info("release has succeeded", "application", run.Application, "number", run.number)
 	r.history.add(record.Event{Kind: record.EventRollout, Text: fmt.Sprintf("%s has succeeded", run.entry)})
+	if run.entry.Cause.GoesBack() {
+		return r.reg.GiveBackHosts(ctx, run.entry)
+	}
 	return nil
 }
 
@@ -266,6 +269,9 @@ func (r *releases) fail(ctx context.Context, run *releaseRun, failures []record.
 	}
 	r.log.Warn("release has failed", "application", run.Application, "number", run.number, "unit", first.Unit, "reason", first.Message)
 	r.history.add(record.Event{Kind: record.EventRollout, Unit: first.Unit, Machine: first.Machine, Problem: true, Text: text})
+	if next.Number == run.number { // it has no way back
+		return r.reg.GiveBackHosts(ctx, run.entry)
+	}
 	return nil
 }
 

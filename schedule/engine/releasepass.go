@@ -56,6 +56,9 @@ func (r *releases) passFrontends(ctx context.Context, run *releaseRun) (isDone b
 
 // takenHosts returns the sites of other applications that the release has. An overtaken release may have named more.
 func (run *releaseRun) takenHosts() (hosts []unit.Frontend) {
+	if run.entry.Cause.GoesBack() {
+		return nil
+	}
 	for _, f := range run.entry.Work.Hosts {
 		if slices.ContainsFunc(run.units, func(u record.Unit) bool { return layout.HasFrontend(u, f) }) {
 			hosts = append(hosts, f)

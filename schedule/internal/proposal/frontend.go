@@ -57,6 +57,8 @@ func (o *outcome) claimFrontend(u record.Unit, r unit.Route, rival record.Unit) 
 		o.note(at, "%s loses %s as soon as this unit serves it", describe(rival, u.Application), r.Frontend)
 	case canTake:
 		o.refuseClaim(at, rival.Name, reason, "use another name, or "+setTakeOver+" to move the site here")
+	case r.Host != "" && o.Kind == WayBack && isOfOthers:
+		o.refuseClaim(at, rival.Name, reason, "to take it back, apply a folder, and "+setTakeOver)
 	default:
 		o.refuseClaim(at, rival.Name, reason, "remove it from one of the two units")
 	}
