@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -15,6 +16,9 @@ import (
 // narrow returns the units for Folder.Only: the named services with their replicas and triggers, and all that
 // they depend on. Of the pruned units it keeps only the surplus of these services.
 func (p *Plan) narrow(units []Unit, names []string) ([]Unit, error) {
+	if len(names) == 0 {
+		return nil, flagtext.Errorf("{Folder.Only|--only} names no service")
+	}
 	parsed, err := parseUnits(units)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 
@@ -50,5 +51,10 @@ secrets: {key: {file: key.txt}}
 		w.want(w.where("shop-web.container"), "m.")
 		w.want(w.startsOf("shop-db.container"), "2")
 		w.want(w.releasesOf("shop"), "apply succeeded, apply succeeded, apply succeeded")
+
+		back, err := deploy.NewRollbackPlan(w.Context(), w.client, "shop", deploy.RollbackOptions{To: 1})
+		w.ok(err)
+		w.want(back.Warnings, ".*shop-db.container goes back from the volume shop_rows17 to shop_rows16, which LACKS ALL WRITES.*")
+		w.want(errors.Is(back.Apply(w.limited(), w.client, deploy.WaitOptions{}), record.ErrDowngrade), "true")
 	})
 }

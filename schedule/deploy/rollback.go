@@ -20,7 +20,7 @@ type RollbackOptions struct {
 // Rollback is the part of a [Plan] that only a rollback has.
 type Rollback struct {
 	record.RollbackPlan
-	// AcceptDowngrades lets Apply go on although there are Downgrades. Otherwise it fails with record.ErrDowngrade.
+	// AcceptDowngrades lets Apply go on although there are Downgrades or Abandoned volumes. Otherwise it fails with record.ErrDowngrade.
 	AcceptDowngrades bool
 
 	request record.Rollback

@@ -29,7 +29,9 @@ func (c cluster) warnAboutChange(u Unit, next record.Unit) (warnings []Warning) 
 		settings := func(f *unit.File) []unit.Option {
 			return slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return o.Section != unit.Name(owner).QuadletSection() || isOverlayDriver(o) })
 		}
-		if was, _, _ := unit.Read(owner, []byte(before[s.Name])); !slices.Equal(settings(was), settings(s.File)) {
+		was, _, _ := unit.Read(owner, []byte(before[s.Name]))
+		isNewVolume := was.Value("Volume", "VolumeName") != s.File.Value("Volume", "VolumeName")
+		if !isNewVolume && !slices.Equal(settings(was), settings(s.File)) {
 			advice := "unload its units, run podman network rm on their machine, and apply again"
 			if s.Type() == ".volume" {
 				advice = "use a new volume, and copy the data"

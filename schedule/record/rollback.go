@@ -7,8 +7,8 @@ import (
 )
 
 // ErrDowngrade means that a rollback would give an older image to a service that has worked on its data with the present
-// one. Nothing has changed. Set Rollback.Downgrade, Keep or Data.
-var ErrDowngrade = errkind.Conflict(errors.New("a service would get an older image on its present data"))
+// one, or a former volume. Nothing has changed. Set Rollback.Downgrade, Keep or Data.
+var ErrDowngrade = errkind.Conflict(errors.New("a service would get an older image on its present data, or a former volume"))
 
 // Rollback asks for a release with the content of an earlier one. It needs no folder, registry or build. A unit that
 // a user has stopped stays stopped.
@@ -25,7 +25,7 @@ type Rollback struct {
 	Points []string `json:"points,omitempty"`
 	// Keep names units whose services keep their present files.
 	Keep []string `json:"keep,omitempty"`
-	// Downgrade accepts RollbackPlan.Downgrades.
+	// Downgrade accepts the Downgrades and the Abandoned volumes of the RollbackPlan.
 	Downgrade bool `json:"downgrade,omitempty"`
 	// DryRun only plans.
 	DryRun bool `json:"dryRun,omitempty"`
@@ -41,11 +41,16 @@ type RollbackPlan struct {
 	Secrets []string `json:"secrets,omitempty"`
 	// Downgrades names the units that get an older image on data that a later one has worked on.
 	Downgrades []string `json:"downgrades,omitempty"`
+	// Abandoned names the volumes whose units go back to a former volume, and so lose the writes since they left it.
+	Abandoned []string `json:"abandoned,omitempty"`
 	// Restores has a move for each group whose data goes back. Its Risks say what is lost.
 	Restores []Move `json:"restores,omitempty"`
 	// Warnings are sentences about what does not go back.
 	Warnings []string `json:"warnings,omitempty"`
 }
+
+// NeedsDowngrade reports whether the cluster carries the plan out only with [Rollback.Downgrade].
+func (p RollbackPlan) NeedsDowngrade() bool { return p.Downgrades != nil || p.Abandoned != nil }
 
 // Step is what a release does to one unit.
 type Step struct {

@@ -39,7 +39,13 @@ func (c *folderFlags) invocation() *compose.Invocation {
 }
 
 // Validate is called by kong.
-func (c *folderFlags) Validate() error {
+func (c *folderFlags) Validate(line *kong.Context) error {
+	switch { // as after a variable that a script has not set
+	case isGiven(line, "name") && c.Name == "":
+		return errors.New("--name is empty")
+	case isGiven(line, "only") && len(c.Only) == 0:
+		return errors.New("--only is empty")
+	}
 	if c.Dir == "" && len(c.File) == 0 {
 		if !isInProject() {
 			return errors.New(`expected "<dir>", or -f FILE`)

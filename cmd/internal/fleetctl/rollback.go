@@ -51,7 +51,7 @@ func (c *rollbackCmd) Run(ctx context.Context, a *app) error {
 	if err := c.confirm(ctx, a, plan.Rollback); err != nil {
 		return err
 	}
-	plan.Rollback.AcceptDowngrades = plan.Rollback.Downgrades != nil
+	plan.Rollback.AcceptDowngrades = plan.Rollback.NeedsDowngrade()
 	result, err := a.carryOut(ctx, plan, 0)
 	if err != nil {
 		return a.failWithResult(ctx, failed, err, result)
@@ -84,7 +84,7 @@ func describeTarget(r record.Release) string {
 // confirm prints what a rollback loses, and asks if it puts data at stake.
 func (c *rollbackCmd) confirm(ctx context.Context, a *app, plan *deploy.Rollback) error {
 	a.printLosses(ctx, plan)
-	if plan.Downgrades == nil && plan.Restores == nil {
+	if !plan.NeedsDowngrade() && plan.Restores == nil {
 		return nil
 	}
 	return a.ask(ctx, c.Yes)

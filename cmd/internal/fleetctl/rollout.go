@@ -170,7 +170,7 @@ func (c *rolloutUndoCmd) confirm(ctx context.Context, a *app, plan *deploy.Plan,
 		a.note("%s goes back to release %d as a whole. This also changes:\n  %s", r.Application, r.Like, strings.Join(others, "\n  "))
 	}
 	a.warn(plan.Warnings...)
-	if plan.Rollback.Downgrades == nil {
+	if !plan.Rollback.NeedsDowngrade() {
 		return nil
 	}
 	for _, name := range plan.Rollback.Downgrades {

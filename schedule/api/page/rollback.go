@@ -118,7 +118,7 @@ func (p *Page) askRollback(w http.ResponseWriter, r *http.Request, s *snapshot) 
 		return
 	}
 	q.To = cmp.Or(plan.Release.Like, q.To)
-	q.Downgrade = plan.Downgrades != nil
+	q.Downgrade = plan.NeedsDowngrade()
 	path := applicationPath(q.Application)
 	asked := question{
 		Title:   fmt.Sprintf("Roll %s back to release %d?", q.Application, q.To),

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/internal/transition"
@@ -129,7 +130,7 @@ func (r *Registry) FailRelease(ctx context.Context, failed release.Entry, failur
 		ended.Failures = failures
 		d.History = d.WithPresent(ended)
 
-		back := release.Entry{Release: record.Release{Cause: record.ByFailure}}
+		back := release.Entry{Release: record.Release{Cause: record.ByFailure}, Work: release.Work{Hosts: work.Hosts}}
 		like, from := d.Numbered(failed.Base), d.Numbered(failed.Base)
 		was := map[string]record.State{}
 		if failed.MustNotReturn() {
@@ -199,8 +200,8 @@ func (r *Registry) rollBack(ctx context.Context, q record.Rollback, author strin
 		case q.DryRun || plan.Release.Number == 0:
 			d.contents = nil
 			return nil
-		case plan.Downgrades != nil && !q.Downgrade:
-			return fmt.Errorf("%w: %s", record.ErrDowngrade, strings.Join(plan.Downgrades, ", "))
+		case plan.NeedsDowngrade() && !q.Downgrade:
+			return fmt.Errorf("%w: %s", record.ErrDowngrade, strings.Join(slices.Concat(plan.Downgrades, plan.Abandoned), ", "))
 		}
 		return r.storeChangedFiles(ctx, w)
 	})
@@ -256,6 +257,11 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 	})
 	if len(plan.Downgrades) == 0 {
 		plan.Downgrades = nil
+	}
+	for _, s := range release.Switches(release.MembersOf(d.cluster, d.Application), units) {
+		plan.Abandoned = distinct.Append(plan.Abandoned, s.From)
+		const text = "%s goes back from the volume %s to %s, which LACKS ALL WRITES since it was left; to avoid that, keep this unit"
+		plan.Warnings = append(plan.Warnings, fmt.Sprintf(text, s.Unit, s.From, s.To))
 	}
 	plan.Warnings = append(plan.Warnings, warnAboutLaterJobs(w.present, after, plan.Restores)...)
 	if plan.Steps != nil || plan.Secrets != nil || e.WithData || wasUnderWay {

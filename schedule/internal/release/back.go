@@ -87,6 +87,33 @@ func Upgraded(present, target []Version) (names []string) {
 	return slices.DeleteFunc(names, func(name string) bool { return isBehind[record.SiteOwner(name)] })
 }
 
+// Switch is a unit that writes one volume in place of another.
+type Switch struct{ Unit, From, To string }
+
+// Switches returns the units that leave data which the target no longer writes, for a volume that no present unit writes.
+func Switches(present, target []record.Unit) (all []Switch) {
+	writtenBy := func(units []record.Unit) map[string]bool {
+		written := map[string]bool{}
+		for _, u := range units {
+			for _, name := range WrittenData(u) {
+				written[name] = true
+			}
+		}
+		return written
+	}
+	before := writtenBy(present)
+	after := writtenBy(target)
+	byName := ByName(target)
+	for _, now := range present {
+		left := slices.DeleteFunc(WrittenData(now), func(name string) bool { return after[name] })
+		entered := slices.DeleteFunc(WrittenData(byName[now.Name]), func(name string) bool { return before[name] })
+		if len(left) > 0 && len(entered) > 0 {
+			all = append(all, Switch{Unit: now.Name, From: left[0], To: entered[0]})
+		}
+	}
+	return all
+}
+
 // formerWriter returns the unit of the target whose data a unit with a new name has taken over, or the zero value.
 func formerWriter(now Version, present, target []Version) Version {
 	for _, then := range target {
