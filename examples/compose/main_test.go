@@ -19,7 +19,6 @@ func Example() {
 	// [Container]
 	// ContainerName=shop-web-1
 	// Image=docker.io/library/nginx:latest
-	// PodmanArgs=--http-proxy=false
 	// Label=com.docker.compose.project=shop
 	// Label=com.docker.compose.service=web
 	// Label=com.docker.compose.container-number=1

@@ -173,7 +173,6 @@ func (s service) addProcess() {
 	}
 	s.words("command", "Exec", c.Command...)
 	s.assign("environment", "Environment", c.Environment.ToMapping())
-	flag(s.file, "", "--http-proxy", "false") // else the container gets the proxy of the machine, also for other services
 	s.set("user", "User", c.User)
 	for _, group := range c.GroupAdd {
 		flag(s.file, "group_add", "--group-add", group)
@@ -239,23 +238,12 @@ func (s service) addPermissions() {
 		}
 		flag(s.file, from(key), "--"+key, mode)
 	}
-	sysctls := defaultSysctls(c)
+	sysctls := map[string]string{}
+	if slices.Contains([]string{"", "bridge", "default", "none"}, c.NetworkMode) { // Docker lets each user of a container listen on port 80
+		sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
+	}
 	maps.Copy(sysctls, c.Sysctls)
 	s.assign("sysctls", "Sysctl", sysctls)
-}
-
-// defaultSysctls lets each user of a container listen on port 80 and send a ping, as Docker does.
-func defaultSysctls(c types.ServiceConfig) map[string]string {
-	sysctls := map[string]string{}
-	if !slices.Contains([]string{"", "bridge", "default", "none"}, c.NetworkMode) {
-		return sysctls
-	}
-	sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
-	// The kernel refuses a group that the user namespace lacks. That of Owner=, or of a machine, usually ends at 65535.
-	if c.UserNSMode == "" || c.UserNSMode == "host" {
-		sysctls["net.ipv4.ping_group_range"] = "0 65535"
-	}
-	return sysctls
 }
 
 func (s service) addResources() {

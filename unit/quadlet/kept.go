@@ -182,11 +182,11 @@ func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet,
 		}
 	}
 	if !b.MayUseHostNetwork() { // in the input of the generator, the line would change the definition
-		ownHosts, err := r.ownHostsSettings()
+		ownNetwork, err := r.ownNetworkSettings(arguments)
 		if err != nil {
 			return err
 		}
-		options = append(options, unit.Option(ownHosts))
+		options = append(options, unit.Option(ownNetwork))
 	}
 	main.File, err = unit.NewFile(options)
 	return err

@@ -99,7 +99,7 @@ var (
 		`StopTimeout|Subnet|Sysctl|Target|TimeoutStopSec|Timezone|Tmpfs|VolumeName|WorkingDir|` +
 		`Check="Health\w+|` + // it comes from the image
 		`Source|TasksMax|` +
-		`PodmanArgs=--(cpu[\w-]*|http-proxy|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
+		`PodmanArgs=--(cpu[\w-]*|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
 )
 
 // maskForCompose shows only the values that are harmless, because a variable of Compose can be in any.
