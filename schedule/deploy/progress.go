@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -117,26 +118,48 @@ func (t *tracker) stageOf(name string) Stage {
 	return Replaced
 }
 
-// awaitRollback waits until the engine has taken the files of the failed rollouts back, and no unit is starting. So the
-// result tells what runs. A global unit goes back machine by machine, and has the time limit for each of them.
+// awaitRollback waits until each unit whose rollout has failed works with its previous file, or has failed with that
+// file, too. It also waits for the other units that are starting. It fails only if it cannot see the end.
 func (t *tracker) awaitRollback(ctx context.Context, c *api.Client, p *Plan, o WaitOptions) error {
+	var goals []goal
 	limit := o.Timeout
 	for _, name := range t.units {
-		limit = max(limit, p.before.stored(name).StartLimit())
+		g := goal{Unit: p.before.stored(name)}
+		g.Name = name
+		g.DesiredState = record.Launched
+		if t.rollouts[name].State == record.RolloutFailed && t.replaced[name] {
+			g.grace = o.graceOf(g.Unit)
+		}
+		goals = append(goals, g)
+		limit = max(limit, g.StartLimit())
 	}
+	if err := t.awaitPreviousFiles(ctx, c, limit); err != nil {
+		return err
+	}
+	start := &trial.Start{Timeout: limit}
+	return c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		waiting := map[string]bool{}
+		for _, g := range goals {
+			isOnItsWay := g.grace > 0 || s.Units[g.Name].Verdict.Kind == record.Starting
+			if isOnItsWay && g.observe(start, s.Units[g.Name]) != nil {
+				waiting[g.Name] = true
+			}
+		}
+		t.look(s, waiting)
+		return len(waiting) == 0
+	})
+}
+
+// awaitPreviousFiles waits until the engine has taken the new files back. A global unit goes back machine by machine,
+// and has the time limit for each of them.
+func (t *tracker) awaitPreviousFiles(ctx context.Context, c *api.Client, limit time.Duration) error {
 	var left []string
 	steps := 0
 	begin := time.Now()
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
-		starting := map[string]bool{}
-		for _, name := range t.units {
-			if s.Units[name].Verdict.Kind == record.Starting {
-				starting[name] = true
-			}
-		}
-		t.look(s, starting)
+		t.look(s, nil)
 		left = nil
-		stepsNow := len(starting)
+		stepsNow := 0
 		for _, name := range t.units {
 			if r := t.rollouts[name]; r.State == record.RolloutFailed && t.hasNewFile(r) {
 				left = append(left, name)
@@ -147,7 +170,7 @@ func (t *tracker) awaitRollback(ctx context.Context, c *api.Client, p *Plan, o W
 			steps = stepsNow
 			begin = time.Now()
 		}
-		return steps == 0 || time.Since(begin) > limit
+		return left == nil || time.Since(begin) > limit
 	})
 	if err == nil && left != nil {
 		return fmt.Errorf("timed out after %v: the rollback of %s has not ended", limit, strings.Join(left, ", "))
