@@ -325,6 +325,9 @@ func TestASitePassesToAnotherApplication(t *testing.T) {
 
 		stop := w.followSite("blog.example")
 		w.ok(w.applyProject("new", blog, deploy.PlanOptions{TakeOver: true}))
+		status, err := w.client.Status(w.Context())
+		w.ok(err)
+		w.want(string(status.Units["old-web.container"].Verdict.Kind), "working")
 		w.want(stop(), "old-web new-web")
 		w.want(w.site("old.example"), "old-web")
 		w.want(w.startsOf("old-web.container"), "1")
@@ -332,7 +335,7 @@ func TestASitePassesToAnotherApplication(t *testing.T) {
 
 		const lost = ".*https://blog.example belongs to new-web.container of the application new.*"
 		w.want(w.applyProject("old", old, deploy.PlanOptions{}), lost)
-		_, err := deploy.NewRollbackPlan(w.Context(), w.client, "old", deploy.RollbackOptions{})
+		_, err = deploy.NewRollbackPlan(w.Context(), w.client, "old", deploy.RollbackOptions{})
 		w.want(err, lost)
 
 		stop = w.followSite("blog.example")

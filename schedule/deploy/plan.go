@@ -343,6 +343,9 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if err := p.carryOut(ctx, c, o); err != nil {
 		return err
 	}
+	if err := p.awaitFormerOwners(ctx, c); err != nil {
+		return err
+	}
 	return p.awaitPorts(ctx, c)
 }
 

@@ -87,6 +87,24 @@ func (p *Plan) warnAboutPublicPorts(u record.Unit, machines []record.Machine) {
 // portPatience is the time that an address has to find its holder after its units work.
 const portPatience = 15 * time.Second
 
+// awaitFormerOwners waits until the units that have lost a site to the plan work with their changed files. Their
+// machines need a moment to confirm these. One that takes longer is no fault of the plan.
+func (p *Plan) awaitFormerOwners(ctx context.Context, c *api.Client) error {
+	if !p.sender.takesOver {
+		return nil
+	}
+	end := time.Now().Add(portPatience)
+	return c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		for name, before := range p.before.status.Units {
+			now := s.Units[name]
+			if before.Verdict.OK && now.Hash != before.Hash && now.Verdict.Kind == record.Starting {
+				return time.Now().After(end)
+			}
+		}
+		return true
+	})
+}
+
 // awaitPorts waits until the cluster finds no problem with the ports that the launched units expose. It leaves
 // out names, whose certificates may take long.
 func (p *Plan) awaitPorts(ctx context.Context, c *api.Client) error {
