@@ -77,7 +77,7 @@ func TestAnOldClientCannotRemoveTheSafeDefaults(t *testing.T) {
 	old := programOf(t, withoutDefaults)
 	t.Parallel()
 	r := bootRack(t, 1, "")
-	r.form()
+	run(t, r.machines[0], "/root/strake up")
 	m := r.unpack("defaults.txtar")
 	write(t, m, "/root/old/fleetctl", string(old))
 	const stored = "for unit in store-db watch-agent; do fleetctl cat $unit; done"
