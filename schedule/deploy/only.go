@@ -29,8 +29,8 @@ func (p *Plan) narrow(units []Unit, names []string) ([]Unit, error) {
 	choose := func(is func(record.Unit) bool) (exists bool) {
 		for _, u := range all.filter(is) {
 			exists = true
-			if !isChosen[serviceOf(u.Name)] {
-				isChosen[serviceOf(u.Name)] = true
+			if !isChosen[firstReplica(u.Name)] {
+				isChosen[firstReplica(u.Name)] = true
 				open = append(open, u)
 			}
 		}
@@ -47,13 +47,10 @@ func (p *Plan) narrow(units []Unit, names []string) ([]Unit, error) {
 		choose(func(other record.Unit) bool { return isTrigger(other.Name) && isRequiredBy(u, other) })
 	}
 	p.before.pruned = slices.DeleteFunc(p.before.pruned, func(name string) bool {
-		return !isChosen[serviceOf(cmp.Or(p.before.units[name].Profile.ScheduleOf, name))]
+		return !isChosen[firstReplica(cmp.Or(p.before.units[name].Profile.ScheduleOf, name))]
 	})
-	return slices.DeleteFunc(units, func(u Unit) bool { return !isChosen[serviceOf(u.Name)] }), nil
+	return slices.DeleteFunc(units, func(u Unit) bool { return !isChosen[firstReplica(u.Name)] }), nil
 }
-
-// serviceOf returns one name for a unit, its template and all its replicas.
-func serviceOf(name string) string { return unit.Name(name).Prefix() + unit.Name(name).Suffix() }
 
 func namesForOnly(u record.Unit) []string {
 	return []string{cmp.Or(u.Profile.Compose.Name, unit.Name(u.Name).Prefix()), unit.Name(u.Name).Prefix(), u.Name}

@@ -3,6 +3,7 @@ package release
 import (
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -22,22 +23,10 @@ func overlap[T comparable](a, b []T) bool {
 	return slices.ContainsFunc(a, func(item T) bool { return slices.Contains(b, item) })
 }
 
-// SharesFrontend reports whether two units that are not instances of one template want the same frontend.
-func SharesFrontend(a, b record.Unit) bool {
-	if record.SiteOwner(a.Name) == record.SiteOwner(b.Name) {
-		return false
-	}
-	return slices.ContainsFunc(a.Options.Routes, func(r unit.Route) bool {
-		return slices.ContainsFunc(b.Options.Routes, func(s unit.Route) bool { return s.Frontend == r.Frontend })
-	})
-}
-
 // Takes returns the frontends that a unit gets with its next file, and that one of some other units has.
 func Takes(old, next record.Unit, others []record.Unit) (taken []unit.Frontend) {
 	for _, r := range next.Options.Routes {
-		has := func(u record.Unit) bool {
-			return slices.ContainsFunc(u.Options.Routes, func(s unit.Route) bool { return s.Frontend == r.Frontend })
-		}
+		has := func(u record.Unit) bool { return layout.HasFrontend(u, r.Frontend) }
 		isOfOther := slices.ContainsFunc(others, func(u record.Unit) bool { return record.SiteOwner(u.Name) != record.SiteOwner(next.Name) && has(u) })
 		if !has(old) && isOfOther {
 			taken = append(taken, r.Frontend)
