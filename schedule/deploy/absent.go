@@ -90,7 +90,7 @@ func gave(notes []composefile.Source, name string, y composefile.Yield) bool {
 //   - The variable had a default, and has none now. That default may have moved to .env.
 //   - The option changes without a restart, see planned.OnlyReroutes.
 func wasAbsent(notes []composefile.Source, use composefile.Use) bool {
-	if use.Slot.Section == "X-Fleet" && slices.Contains([]string{"Host", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder"}, use.Slot.Key) {
+	if planned.IsRouting(use.Slot.Section, use.Slot.Key) {
 		return false
 	}
 	return gave(notes, use.Name, use.Gives) || gave(notes, use.Name, composefile.GivesNothing)

@@ -232,14 +232,16 @@ func TestAnUnsetVariableReplacesNoArgumentOfABuild(t *testing.T) {
 	})
 }
 
-func TestAVariableForTheProxyRestartsNothingAndIsNeededAfterwards(t *testing.T) {
-	text := webWith("restart: always", "x-fleet: {DrainTimeout: '${KEY:-5s}'}")
-	simulate(t, func(w *world) {
-		w.wantProject(text, "", webStarts)
-		plan, err := w.planProject(text, "KEY=9s")
-		w.ok(err)
-		w.want(fmt.Sprint(plan.Changes, plan.Restarts()), `\[replace shop-web.container\] \[\]`)
-		w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
-		w.wantProject(text, "", keyIsAbsent)
-	})
+func TestAVariableForTheProxyOrTheServerRestartsNothingAndIsNeededAfterwards(t *testing.T) {
+	for option, value := range map[string]string{"DrainTimeout: '${KEY:-5s}'": "9s", "External: '${KEY:-/srv/a}'": "/srv/b"} {
+		text := webWith("restart: always", "x-fleet: {"+option+"}")
+		simulate(t, func(w *world) {
+			w.wantProject(text, "", webStarts)
+			plan, err := w.planProject(text, "KEY="+value)
+			w.ok(err)
+			w.want(fmt.Sprint(plan.Changes, plan.Restarts()), `\[replace shop-web.container\] \[\]`)
+			w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+			w.wantProject(text, "", keyIsAbsent)
+		})
+	}
 }

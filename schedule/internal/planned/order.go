@@ -11,8 +11,10 @@ import (
 
 // This file decides whether a new file needs a restart, and whether it may start before the old one stops.
 
-// routingKeys are the options of [X-Fleet] that concern only the way of the clients to a unit, or only the server.
-var routingKeys = []string{"Host", "LostHost", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder", "External"}
+// IsRouting reports whether an option concerns only the way of the clients to a unit, or only the server.
+func IsRouting(section, key string) bool {
+	return section == "X-Fleet" && slices.Contains([]string{"Host", "LostHost", "AllowFrom", "Admit", "DrainTimeout", "UpdateOrder", "External"}, key)
+}
 
 // OnlyReroutes reports whether a running unit can take another file without a restart.
 func OnlyReroutes(name string, old, next *unit.File) bool {
@@ -27,10 +29,9 @@ func OnlyReroutes(name string, old, next *unit.File) bool {
 	return errOld == nil && errNext == nil && slices.Equal(before.PrivatePorts, after.PrivatePorts)
 }
 
-// withoutRouting returns the options of a file without the routingKeys, by section.
+// withoutRouting returns the options of a file without those for routing, by section.
 func withoutRouting(f *unit.File) []unit.Option {
-	isRouting := func(o unit.Option) bool { return o.Section == "X-Fleet" && slices.Contains(routingKeys, o.Name) }
-	rest := slices.DeleteFunc(f.Options(), isRouting)
+	rest := slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return IsRouting(o.Section, o.Name) })
 	slices.SortStableFunc(rest, func(a, b unit.Option) int { return strings.Compare(a.Section, b.Section) })
 	return rest
 }
