@@ -10,9 +10,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf8"
-
-	"github.com/rogpeppe/go-internal/diff"
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
@@ -56,36 +53,22 @@ func Hide(f *unit.File) *unit.File {
 func Diff(name string, old, next *unit.File) string {
 	before, after := textsOf(name, old), textsOf(name, next)
 	both := strings.Join(slices.Concat(slices.Collect(maps.Values(before)), slices.Collect(maps.Values(after))), "\n")
-	all := maps.Clone(before)
-	maps.Copy(all, after)
-	var b strings.Builder
-	for _, label := range slices.Sorted(maps.Keys(all)) {
-		was, existed := before[label]
-		is, exists := after[label]
-		if was == is && existed == exists {
-			continue
-		}
+	return diffTexts(before, after, func(label, was, is string) string {
 		file, texts := strings.TrimPrefix(label, name+"/"), was+"\n"+is
 		isUnit := label == name || unit.Name(file).IsQuadlet() || strings.HasSuffix(path.Dir(file), ".d")
 		isEnv := !isUnit && (envName.MatchString(file) || regexp.MustCompile(`EnvironmentFile=.*`+regexp.QuoteMeta(path.Base(file))).MatchString(both))
-		fmt.Fprintf(&b, "--- %s (cluster)\n+++ %[1]s\n", label)
-		switch {
-		case !utf8.ValidString(texts) || strings.Contains(texts, "\x00"):
-			b.WriteString("The file differs, and is no text.\n")
-		case path.Dir(file) == composefile.ConfigFolder:
-			b.WriteString("The file differs, and may be secret.\n")
-		case !isUnit && !isEnv && (secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))):
-			b.WriteString("The file differs, and may be secret.\n")
-		default:
-			masks := masksOf(texts, isUnit, isEnv, isUnit && strings.Contains(both, fromCompose))
-			lines := strings.SplitAfter(string(diff.Diff("", []byte(was), "", []byte(is))), "\n")
-			for _, line := range lines[min(3, len(lines)):max(len(lines)-1, min(3, len(lines)))] {
-				text := strings.TrimSuffix(line[1:], "\n")
-				b.WriteString(line[:1] + cmp.Or(masks[text], text) + "\n")
-			}
+		isSecret := secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))
+		if path.Dir(file) == composefile.ConfigFolder || !isUnit && !isEnv && isSecret {
+			return "The file differs, and may be secret.\n"
 		}
-	}
-	return b.String()
+		masks := masksOf(texts, isUnit, isEnv, isUnit && strings.Contains(both, fromCompose))
+		var b strings.Builder
+		for _, line := range changedLines(was, is) {
+			text := strings.TrimSuffix(line[1:], "\n")
+			b.WriteString(line[:1] + cmp.Or(masks[text], text) + "\n")
+		}
+		return b.String()
+	})
 }
 
 // fromCompose is a line of each container that package compose has made.
