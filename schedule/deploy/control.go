@@ -97,16 +97,22 @@ func StartAll(ctx context.Context, c *api.Client, selections []Selection, o Cont
 
 // checkOldJobs refuses a name that means only a superseded job, because its start would do nothing.
 func (ct *control) checkOldJobs(ctx context.Context) error {
+	var jobs []string
 	for _, s := range ct.selections {
-		units := ct.unitsOf(s)
-		if s.Kind != KindUnit && s.Kind != KindService || !units[0].Profile.Compose.MayEnd {
-			continue
+		isOneService := s.Kind == KindUnit || s.Kind == KindService
+		if units := ct.unitsOf(s); isOneService && units[0].Profile.Compose.MayEnd {
+			jobs = append(jobs, units[0].Name)
 		}
-		status, err := ct.client.Status(ctx)
-		if err != nil {
-			return fmt.Errorf("read the status: %w", err)
-		}
-		if name := units[0].Name; status.Units[name].Verdict.Cause == record.CauseSuperseded {
+	}
+	if jobs == nil {
+		return nil
+	}
+	status, err := ct.client.Status(ctx)
+	if err != nil {
+		return fmt.Errorf("read the status: %w", err)
+	}
+	for _, name := range jobs {
+		if status.Units[name].Verdict.Cause == record.CauseSuperseded {
 			return fmt.Errorf("%[1]s is done, because a later release has run on its data. To run it anyway: fleetctl run %[1]s", name)
 		}
 	}

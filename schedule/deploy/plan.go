@@ -78,7 +78,7 @@ type PlanOptions struct {
 	Pull bool
 	// StartEmpty lets a unit start on an empty volume where the plan would fail with [ErrEmptyStart].
 	StartEmpty bool
-	// Overwrite lets the files of the folder replace those that a container has made or changed.
+	// Overwrite lets the files of the folder replace files that a container has made or changed.
 	Overwrite bool
 }
 
@@ -161,7 +161,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	return p, nil
 }
 
-// findPruned sets the units to destroy. It returns those that stay, although the folder no longer has them.
+// findPruned sets the units to destroy. It returns the units that stay, although the folder no longer has them.
 func (p *Plan) findPruned(f Folder, id identity, o PlanOptions, isWhole bool) (left []string) {
 	c := &p.before
 	c.former, c.doubtful = c.leftovers(f, id)
@@ -235,7 +235,7 @@ func (p *Plan) propose(ctx context.Context, client *api.Client, f Folder, units 
 }
 
 // compareAll gives the units their images and completions, and sets p.units and p.Changes. It returns all units as they
-// will be, and those that change.
+// will be, and the changed ones.
 func (p *Plan) compareAll(ctx context.Context, units, guests []Unit) (parsed, changed []record.Unit, err error) {
 	c := p.before
 	for i, u := range slices.Concat(units, guests) {

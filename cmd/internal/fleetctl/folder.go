@@ -19,7 +19,7 @@ import (
 type folderFlags struct {
 	emptyFlag
 	Prune     bool     `help:"Destroy the units of this application that the directory lacks."`
-	Only      []string `placeholder:"SERVICE" help:"Change only these services, and those that they depend on."`
+	Only      []string `placeholder:"SERVICE" help:"Change only these services, and their dependencies."`
 	Pull      bool     `help:"Roll out the latest images, and build with the latest bases."`
 	Name      string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
 	TakeOver  bool     `help:"Take units, sites, secrets and unused data from other applications."`

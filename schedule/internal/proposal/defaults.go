@@ -127,7 +127,7 @@ func isDefaultOption(o unit.Option) bool {
 	return false
 }
 
-// withSortedDefaults returns the lines of a file, with those that may be defaults at the end.
+// withSortedDefaults returns the lines of a file. The lines that may be defaults come last.
 func withSortedDefaults(f *unit.File) []unit.Option {
 	defaults := slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return !isDefaultOption(o) })
 	slices.SortStableFunc(defaults, func(a, b unit.Option) int { return strings.Compare(a.Name, b.Name) })

@@ -17,7 +17,6 @@ import (
 
 // checkFrontends refuses a value of Host= or Expose= that another unit has afterwards.
 func checkFrontends(o *outcome) {
-	wanted := o.byFrontend()
 	listening := map[unit.Frontend][]record.Unit{}
 	for _, u := range o.after {
 		for _, f := range layout.BlockedFrontends(u) {
@@ -29,7 +28,7 @@ func checkFrontends(o *outcome) {
 			at := placeOf(u, r)
 			impossible := at.Keys[0] + " is not possible: "
 			had := func(old record.Unit) bool { return layout.HasFrontend(old, r.Frontend) }
-			rival, isWanted := o.rivalOf(u, wanted[r.Frontend], had)
+			rival, isWanted := o.rivalOf(u, o.wanted[r.Frontend], had)
 			listener, isBlocked := o.rivalOf(u, listening[r.Frontend], had)
 			switch reason := layout.OwnAddress(r.Frontend, o.Machines); {
 			case reason != "":
@@ -66,13 +65,12 @@ func (o *outcome) claimFrontend(u record.Unit, r unit.Route, rival record.Unit) 
 
 // checkPorts refuses a port of a machine that the cluster serves on all machines. The unit would end that service.
 func checkPorts(o *outcome) {
-	wanted := o.byFrontend()
 	for _, u := range o.changed {
 		launched := u
 		launched.DesiredState = record.Launched // refuse a submitted file now, and not at its start
 		for _, f := range layout.BlockedFrontends(launched) {
 			had := func(old record.Unit) bool { return slices.Contains(layout.BlockedFrontends(old), f) }
-			rival, isWanted := o.rivalOf(u, wanted[f], had)
+			rival, isWanted := o.rivalOf(u, o.wanted[f], had)
 			if !isWanted {
 				continue
 			}
@@ -88,10 +86,10 @@ func checkPorts(o *outcome) {
 	}
 }
 
-// byFrontend returns the units that want each frontend afterwards.
-func (o *outcome) byFrontend() map[unit.Frontend][]record.Unit {
+// byFrontend returns the units that want each frontend.
+func byFrontend(units []record.Unit) map[unit.Frontend][]record.Unit {
 	wanted := map[unit.Frontend][]record.Unit{}
-	for _, u := range o.after {
+	for _, u := range units {
 		for _, r := range u.Options.Routes {
 			wanted[r.Frontend] = addClaimant(wanted[r.Frontend], u)
 		}

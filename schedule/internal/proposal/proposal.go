@@ -35,7 +35,7 @@ type Cluster struct {
 // Proposal is a change of the units and secrets of a cluster.
 type Proposal struct {
 	Kind Kind
-	// Application is that of the sender's folder, or "". Continues has further applications that this folder has been.
+	// Application names the sender's folder, or is "". Continues has the former names of that folder.
 	Application record.ApplicationName
 	Continues   []record.ApplicationName
 	// Put has the units to add or to replace, each with its next Application. The OwnApplication is set to take a
@@ -130,6 +130,8 @@ type outcome struct {
 	changed []record.Unit
 	// after has all units afterwards, sorted by name. A unit outside the proposal also occurs with its coming file.
 	after []record.Unit
+	// wanted has the units that want each frontend afterwards.
+	wanted map[unit.Frontend][]record.Unit
 	// before has the stored units and the coming files, by name.
 	before map[string][]record.Unit
 	// isProposed has the names in Put and in Remove.
@@ -161,6 +163,7 @@ func (o *outcome) project() {
 		}
 	}
 	slices.SortStableFunc(o.after, func(a, b record.Unit) int { return cmp.Compare(a.Name, b.Name) })
+	o.wanted = byFrontend(o.after)
 }
 
 // isOwn reports whether two names mean one application.
@@ -171,7 +174,7 @@ func (o *outcome) isOwn(a, b record.ApplicationName) bool {
 	return a == b || isOfSender(a) && isOfSender(b)
 }
 
-// isForeign reports whether a thing of some application is not that of a unit. Things without an application keep
+// isForeign reports whether a unit is outside an application. Things without an application keep
 // the rules of fleet, which has no owners.
 func (o *outcome) isForeign(u record.Unit, application record.ApplicationName) bool {
 	return application != "" && !o.isOwn(u.Application, application)

@@ -18,8 +18,8 @@ func (r *Registry) TakeHosts(ctx context.Context, e release.Entry, hosts []unit.
 	return r.dropHosts(ctx, hosts, e.Author, func(u record.Unit) bool { return u.Application != e.Application })
 }
 
-// GiveBackHosts follows a release that has not taken its sites. Its units that stay lose those that another application
-// still has. Otherwise they would get the requests whenever that application is down.
+// GiveBackHosts runs after a failed take-over. It removes the sites of another application from the remaining units of
+// the release. Otherwise these units would get the requests whenever that application is down.
 func (r *Registry) GiveBackHosts(ctx context.Context, e release.Entry) error {
 	if e.Work.Hosts == nil {
 		return nil

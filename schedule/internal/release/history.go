@@ -46,8 +46,8 @@ type Work struct {
 	StartAgain []string `json:"startAgain,omitempty"`
 	// Secrets names the secrets to write. It includes those of an overtaken release.
 	Secrets []string `json:"secrets,omitempty"`
-	// Hosts are the sites to take from other applications, with those of an overtaken release. A release that goes back
-	// takes none, and has those that it must leave to them.
+	// Hosts are the sites to take from other applications, with those of an overtaken release. In a release that goes
+	// back, Hosts are the sites that stay with the other applications.
 	Hosts []unit.Frontend `json:"hosts,omitempty"`
 	// Restores bring back data.
 	Restores []record.Recovery `json:"restores,omitempty"`
