@@ -187,11 +187,8 @@ $ ! curl -fsSk --connect-to ::127.0.0.1: --haproxy-protocol `+who)
 
 	write(t, m1, "/root/own.service", "[Service]\nExecStart=/bin/busybox httpd -f -p 80 -h /srv/api\nRestart=always\nRestartSec=2\n[X-Fleet]\nPorts=80\n"+onM1)
 	transcript(t, m1, `
-$ fleetctl start --no-block own.service
-$ eventually curl -fsS 127.0.0.1/api/
-# A unit that asks for a real port gets it.
-^the API$
-$ fleetctl destroy own.service
+$ ! fleetctl start --no-block own.service
+own.service: line 6: port 80 belongs to the proxy that serves HTTPS for all sites
 $ eventually strake status`)
 
 	// No machine reaches the backends now. A balancer must keep those that are left, for the other sites.
