@@ -58,7 +58,9 @@ func Diff(name string, old, next *unit.File) string {
 		isUnit := label == name || unit.Name(file).IsQuadlet() || strings.HasSuffix(path.Dir(file), ".d")
 		isEnv := !isUnit && (envName.MatchString(file) || regexp.MustCompile(`EnvironmentFile=.*`+regexp.QuoteMeta(path.Base(file))).MatchString(both))
 		isSecret := secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))
-		if path.Dir(file) == composefile.ConfigFolder || !isUnit && !isEnv && isSecret {
+		isConfig := path.Dir(file) == composefile.ConfigFolder
+		canMaskValues := isUnit || isEnv
+		if isConfig || isSecret && !canMaskValues {
 			return "The file differs, and may be secret.\n"
 		}
 		masks := masksOf(texts, isUnit, isEnv, isUnit && strings.Contains(both, fromCompose))
