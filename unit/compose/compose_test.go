@@ -283,7 +283,8 @@ networks: {default: {driver: overlay}}`
 
 func TestTheStagingFileOfTheShopSharesNothingWithIt(t *testing.T) {
 	dir := t.TempDir()
-	if err := errors.Join(os.CopyFS(dir, os.DirFS("../../examples/shop")), os.WriteFile(dir+"/staging-password.txt", []byte("other"), 0o600)); err != nil {
+	copied := os.CopyFS(dir, os.DirFS("../../examples/shop"))
+	if err := errors.Join(copied, os.WriteFile(dir+"/db-password.txt", []byte("one"), 0o600), os.WriteFile(dir+"/staging-password.txt", []byte("other"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	files := []string{dir + "/compose.yaml", dir + "/compose.staging.yaml"}

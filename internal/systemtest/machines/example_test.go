@@ -3,6 +3,8 @@
 package machines_test
 
 import (
+	"crypto/rand"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -10,12 +12,19 @@ import (
 	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
 
+// exampleShop returns a copy of examples/shop with the password that its user must make.
+func exampleShop(t *testing.T) string {
+	dir := filepath.Join(t.TempDir(), "shop")
+	ok(t, os.CopyFS(dir, os.DirFS("../../../examples/shop")))
+	ok(t, os.WriteFile(dir+"/db-password.txt", []byte(rand.Text()+"\n"), 0o644))
+	return dir
+}
+
 // The folder examples/shop runs unchanged. The lab's images get the names of the official ones.
 func TestTheExampleShopKeepsItsOrdersOnDockerAndOnStrake(t *testing.T) {
 	compose, err := exec.LookPath("docker-compose")
 	ok(t, err)
-	folder, err := filepath.Abs("../../../examples/shop")
-	ok(t, err)
+	folder := exampleShop(t)
 	s := bootPools(t, 2, calm, withImages(t), func(c *machinelab.Config) {
 		c.Programs["/usr/bin/docker-compose"] = compose
 		c.Programs["/example"] = folder

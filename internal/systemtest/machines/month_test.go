@@ -3,7 +3,6 @@
 package machines_test
 
 import (
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,8 +14,7 @@ import (
 // The page has two environments, a nightly job, a console, a rollback, production's data in staging, and a removal.
 func TestAMonthOfDailyWorkGoesAsTheManualShows(t *testing.T) {
 	t.Parallel()
-	shop, err := filepath.Abs("../../../examples/shop")
-	ok(t, err)
+	shop := exampleShop(t)
 	withShop := func(c *machinelab.Config) { c.Programs["/example"] = shop }
 	r := bootRented(t, patient, slices.Repeat([]netlab.Access{netlab.Public}, 3), withLoopDevices, withImages(t), withShop)
 	r.form()

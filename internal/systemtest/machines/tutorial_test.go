@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -30,8 +29,7 @@ type newcomer struct {
 func (n *newcomer) equip(t *testing.T, laptop string) func(*machinelab.Config) {
 	rclone, err := exec.LookPath("rclone")
 	ok(t, err)
-	shop, err := filepath.Abs("../../../examples/shop")
-	ok(t, err)
+	shop := exampleShop(t)
 	images := withImages(t)
 	return func(c *machinelab.Config) {
 		withLoopDevices(c)

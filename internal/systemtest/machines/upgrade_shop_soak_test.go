@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,8 +35,7 @@ const (
 
 // The last release runs examples/shop. m1 to m3 are the cluster. m4 stays empty until they are lost.
 func TestSoakTheShopGoesThroughAnUpgradeAndItsOldBackupsRestore(t *testing.T) {
-	folder, err := filepath.Abs("../../../examples/shop")
-	ok(t, err)
+	folder := exampleShop(t)
 	shared := map[string]string{"/mnt/backup": t.TempDir()}
 	r := bootRack(t, 4, quickCopies, withLoopDevices, withImages(t), withRelease(t, lastRelease), func(c *machinelab.Config) {
 		c.Devices = shared
