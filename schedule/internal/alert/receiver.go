@@ -9,10 +9,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -49,7 +51,7 @@ func (r Receiver) Send(ctx context.Context, m Message) error {
 	}
 	urlErr := make(chan error, 1) // a webhook that hangs must not delay the command
 	go func() {
-		urlErr <- deliver(r.URL, func(ctx context.Context) error { return r.post(ctx, body) })
+		urlErr <- deliver(r.URL, func(ctx context.Context) error { return r.post(ctx, m) })
 	}()
 	commandErr := deliver(r.Command, func(ctx context.Context) error { return r.execute(ctx, m, body) })
 	return errors.Join(<-urlErr, commandErr)
@@ -68,12 +70,18 @@ func (r Receiver) split() map[string]Receiver {
 	return all
 }
 
-func (r Receiver) post(ctx context.Context, body []byte) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, r.URL, bytes.NewReader(body))
+func (r Receiver) post(ctx context.Context, m Message) error {
+	errInvalid := errors.New("the URL of the webhook is invalid")
+	target, err := url.Parse(r.URL)
 	if err != nil {
-		return errors.New("the URL of the webhook is invalid")
+		return errInvalid
 	}
-	request.Header.Set("Content-Type", "application/json")
+	p := payloadFor(target, m)
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, r.URL, bytes.NewReader(p.body))
+	if err != nil {
+		return errInvalid
+	}
+	request.Header = p.header
 	client := http.Client{
 		Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: new(sockets.Dialer).DialContext, ForceAttemptHTTP2: true, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // it would drop the body
@@ -87,9 +95,26 @@ func (r Receiver) post(ctx context.Context, body []byte) error {
 	}
 	defer response.Body.Close()
 	if response.StatusCode >= 300 {
-		return fmt.Errorf("webhook failed: status %d", response.StatusCode)
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("webhook failed: status %d: %s", response.StatusCode, reasonIn(response, target)), ": "))
 	}
 	return nil
+}
+
+// secretPart matches each part of a URL that is long enough to be its secret.
+var secretPart = regexp.MustCompile(`[\w.~%+-]{6,}`)
+
+// reasonIn returns the text of a refusal in one line. A server may quote the URL.
+func reasonIn(response *http.Response, target *url.URL) string {
+	if strings.HasPrefix(response.Header.Get("Content-Type"), "text/html") {
+		return ""
+	}
+	answer, _ := io.ReadAll(io.LimitReader(response.Body, 4096)) // a part of the reason is enough
+	text := string(answer)
+	query, _ := url.QueryUnescape(target.RawQuery) // the raw one follows
+	for _, part := range secretPart.FindAllString(strings.Join([]string{target.User.String(), target.RequestURI(), target.Path, query}, " "), -1) {
+		text = strings.ReplaceAll(text, part, "...")
+	}
+	return strings.ToValidUTF8(firstLine(strings.Join(strings.Fields(text), " ")), "")
 }
 
 func (r Receiver) execute(ctx context.Context, m Message, body []byte) error {
