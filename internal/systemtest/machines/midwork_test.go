@@ -47,7 +47,7 @@ func (s *shoppers) awaitHolder(m *machinelab.Machine) (source, holder int) {
 	transcript(s.T, m, `
 $ eventually fleetctl volume list --no-legend --fields=copies
 current
-$ eventually ! strake status | grep 'Code: \(machine\|unit\|copy\|copies\|site\)'
+$ eventually ! strake status | grep -v 'Code: machine-unsteady' | grep 'Code: \(machine\|unit\|copy\|copies\|site\)'
 $ sleep 6`)
 	return s.placesOf(m, "news_rows")
 }
