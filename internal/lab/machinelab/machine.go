@@ -73,6 +73,9 @@ type Config struct {
 	Tree string
 	// TempDir is the directory in which the machine keeps its writes. Default: os.TempDir.
 	TempDir string
+	// Disk gives the machine an ext4 of its own for these writes, in a sparse file. It is a size for mkfs, such as "32G".
+	// Default: the machine shares the free space of TempDir.
+	Disk string
 	// Env has additional variables for Run, as NAME=VALUE.
 	Env []string
 	// Files maps absolute paths in the machine to files that are written before the boot.
@@ -138,19 +141,34 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 }
 
 func (m *Machine) boot(ctx context.Context, c Config) error {
-	for _, name := range []string{"upper", "work", "root", "containers"} {
-		if err := os.Mkdir(filepath.Join(m.dir, name), 0o755); err != nil {
+	for _, name := range []string{"disk/upper", "disk/work", "disk/containers", "root"} {
+		if err := os.MkdirAll(filepath.Join(m.dir, name), 0o755); err != nil {
 			return err
 		}
 	}
 	if err := m.prepare(c); err != nil {
 		return err
 	}
+	if c.Disk != "" {
+		if err := m.makeDisk(ctx, c.Disk); err != nil {
+			return err
+		}
+	}
 	var err error
 	if m.groups, err = makeCgroups(filepath.Base(m.dir)); err != nil {
 		return err
 	}
 	return m.PowerOn(ctx)
+}
+
+// makeDisk moves the writable files of the machine into an image.
+func (m *Machine) makeDisk(ctx context.Context, size string) error {
+	dir := filepath.Join(m.dir, "disk")
+	out, err := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init", "-d", dir, dir+".img", size).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("mkfs.ext4: %w: %s", err, out)
+	}
+	return errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o755))
 }
 
 // PowerOff kills all processes of the machine. Its files remain.
@@ -227,7 +245,7 @@ const PidsFile = "/etc/containers/containers.conf.d/lab.conf"
 // that have the same path.
 func (m *Machine) prepare(c Config) error {
 	if c.Tree != "" {
-		if out, err := exec.Command("cp", "--recursive", "--preserve=mode", c.Tree+"/usr", filepath.Join(m.dir, "upper")).CombinedOutput(); err != nil {
+		if out, err := exec.Command("cp", "--recursive", "--preserve=mode", c.Tree+"/usr", filepath.Join(m.dir, "disk/upper")).CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
 	}
@@ -250,7 +268,7 @@ func (m *Machine) prepare(c Config) error {
 	}
 	maps.Copy(files, c.Files)
 	for path, file := range files {
-		at := filepath.Join(m.dir, "upper", path)
+		at := filepath.Join(m.dir, "disk/upper", path)
 		if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
 			return err
 		}
@@ -260,7 +278,7 @@ func (m *Machine) prepare(c Config) error {
 		}
 	}
 	for _, unit := range masked {
-		if err := os.Symlink("/dev/null", filepath.Join(m.dir, "upper/etc/systemd/system", unit)); err != nil {
+		if err := os.Symlink("/dev/null", filepath.Join(m.dir, "disk/upper/etc/systemd/system", unit)); err != nil {
 			return err
 		}
 	}
@@ -284,7 +302,8 @@ func (m *Machine) start(c Config) (*process, error) {
 	const script = `set -e
 dir=$1 lower=$2; shift 2
 mount -t proc proc /proc
-mount -t overlay overlay -o "lowerdir=$lower,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
+[ ! -e "$dir/disk.img" ] || mount -o loop,noinit_itable "$dir/disk.img" "$dir/disk"
+mount -t overlay overlay -o "lowerdir=$lower,upperdir=$dir/disk/upper,workdir=$dir/disk/work" "$dir/root"
 mkdir -p /run/systemd/nspawn
 mount -t tmpfs tmpfs /run/systemd/nspawn
 boot() (
@@ -313,7 +332,7 @@ until boot "$@"; do [ $? = 133 ]; done # 133 means reboot`
 		// that is not an overlay.
 		env = append(env, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE=1")
 		args = append(args, "--system-call-filter=@keyring bpf",
-			"--bind="+filepath.Join(m.dir, "containers")+":/var/lib/containers")
+			"--bind="+filepath.Join(m.dir, "disk/containers")+":/var/lib/containers")
 	}
 	for there, here := range c.Programs {
 		args = append(args, "--bind-ro="+here+":"+there)

@@ -20,7 +20,8 @@ func withLoopDevices(c *machinelab.Config) {
 		nodes += fmt.Sprintf("b /dev/loop%d 0600 - - - 7:%[1]d\n", i)
 	}
 	c.Files["/etc/tmpfiles.d/loop.conf"] = machinelab.File{Content: nodes}
-	c.TempDir = "/var/tmp" // each pool takes 2 GB, and the default may be in memory
+	c.TempDir = "/var/tmp" // the default may be in memory
+	c.Disk = "32G"         // a pool takes half of the free space
 }
 
 // bootPools boots machines that can have pools, and that share the folder /mnt/backup.
