@@ -1,6 +1,7 @@
 package command_test
 
 import (
+	"errors"
 	"os"
 	"strconv"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/silence"
 )
 
 func TestTheKernelEndsAProgramAndItsChildrenBeforeTheUnits(t *testing.T) {
@@ -34,5 +36,20 @@ func TestAProgramKeepsItsProcessAndItsArguments(t *testing.T) {
 	}
 	if want := strconv.Itoa(cmd.Process.Pid) + " -n -- a  b\n"; string(out) != want {
 		t.Errorf("got %q, want %q", out, want)
+	}
+}
+
+func TestSilenceEndsAProgramAndItsChildrenButNoSlowWork(t *testing.T) {
+	stream := command.Stream{Silence: time.Second, Grace: time.Second}
+	const slowCopy = "for i in $(seq 25); do head -c 100000 /dev/zero >/dev/null; sleep 0.1; done"
+	if err := stream.Run(t.Context(), command.NoLimit, "sh", "-c", slowCopy); err != nil {
+		t.Errorf("a slow copy: %v", err)
+	}
+	var child strings.Builder
+	stream.Out = &child
+	err := stream.Run(t.Context(), time.Minute, "sh", "-c", "sleep 600 & echo $!; wait")
+	state, _ := os.ReadFile("/proc/" + strings.TrimSpace(child.String()) + "/stat") // it should be gone
+	if !errors.Is(err, silence.ErrStalled) || strings.Contains(string(state), ") S ") {
+		t.Errorf("got %v and the child %q, want a stall and no child", err, state)
 	}
 }

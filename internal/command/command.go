@@ -5,12 +5,16 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/silence"
 )
 
 // Output runs a program and returns its output. An error contains its standard error. After the limit,
@@ -44,13 +48,21 @@ type Stream struct {
 	Env []string // beside those of this process
 	// Grace is the time that the program gets after SIGINT. Default: it is killed, and Run does not wait.
 	Grace time.Duration
+	// Silence ends a program that has moved no data for this time, and has not computed. The error then matches
+	// silence.ErrStalled. Default: only the limit ends it.
+	Silence time.Duration
 }
+
+// NoLimit is the limit for a program that only Stream.Silence ends.
+const NoLimit time.Duration = math.MaxInt64
 
 // Run is like Output. It writes nothing to Out after it has returned. It waits for a blocked In until the
 // limit, also if the program has ended.
 func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not answered in %v: %w", argv[0], limit, context.DeadlineExceeded))
 	defer cancel()
+	ctx, watchdog := silence.Watch(ctx, cmp.Or(s.Silence, NoLimit))
+	defer watchdog.Stop()
 	var text bytes.Buffer
 	stdout := &gate{w: cmp.Or(s.Out, io.Discard)}
 	stderr := &gate{w: io.MultiWriter(&text, cmp.Or(s.Err, io.Discard))}
@@ -58,11 +70,26 @@ func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) er
 	cmd := New(ctx, argv...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = s.In, stdout, stderr, s.Dir, cmp.Or(s.Grace, 5*time.Second)
 	cmd.Env = append(cmd.Environ(), s.Env...)
-	if s.Grace > 0 {
-		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.Cancel = func() error {
+		if errors.Is(context.Cause(ctx), silence.ErrStalled) { // an ssh would wait for its server long after its parent
+			silence.KillDescendants(cmd.Process.Pid)
+		}
+		if s.Grace > 0 {
+			return cmd.Process.Signal(os.Interrupt)
+		}
+		return cmd.Process.Kill()
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- cmd.Run() }()
+	go func() {
+		if err := cmd.Start(); err != nil {
+			ended <- err
+			return
+		}
+		if s.Silence > 0 {
+			go watchdog.Follow(ctx, cmd.Process.Pid)
+		}
+		ended <- cmd.Wait()
+	}()
 	var err error
 	select {
 	case err = <-ended:

@@ -44,6 +44,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -331,6 +332,8 @@ func (n *Node) members(ctx context.Context) (all []kv.Member, err error) {
 // get copies a response to w. It asks the members in the order of the client, until one has a quorum.
 func (n *Node) get(ctx context.Context, path string, w io.Writer) (failures error) {
 	for _, endpoint := range n.client.Endpoints() {
+		ctx, watchdog := silence.Watch(ctx, silence.Limit)
+		defer watchdog.Stop()
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, endpoint+path, nil)
 		if err != nil {
 			return err
@@ -339,7 +342,7 @@ func (n *Node) get(ctx context.Context, path string, w io.Writer) (failures erro
 		if err == nil {
 			defer response.Body.Close()
 			if response.StatusCode == http.StatusOK {
-				_, err = io.Copy(w, response.Body)
+				_, err = io.Copy(w, watchdog.Reader(response.Body))
 				return err
 			}
 			err = errors.New(response.Status)

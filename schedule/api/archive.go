@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/schedule/internal/backend"
 )
 
@@ -19,8 +20,6 @@ const (
 	archivePath = "archive"
 	// resultTrailer follows an export. It is "ok", or the quoted reason of a failure.
 	resultTrailer = "Export-Result"
-	// archiveSilence ends an export or an import whose client has stalled.
-	archiveSilence = 5 * time.Minute
 )
 
 type importResult struct {
@@ -30,12 +29,39 @@ type importResult struct {
 // tarBody is a body that request sends as it is.
 type tarBody struct{ io.Reader }
 
+// transfer is request for a large body in either direction. It ends a connection that stalls. The upload may be nil.
+func (c *Client) transfer(ctx context.Context, method, path string, query url.Values, upload io.Reader) (*http.Response, error) {
+	ctx, watchdog := silence.Watch(ctx, silence.Limit)
+	var body any
+	if upload != nil {
+		body = tarBody{watchdog.Upload(upload)}
+	}
+	resp, err := c.request(ctx, method, path, query, body)
+	if err != nil {
+		watchdog.Stop()
+		return nil, err
+	}
+	resp.Body = watchedBody{watchdog.Reader(resp.Body), resp.Body, watchdog}
+	return resp, nil
+}
+
+type watchedBody struct {
+	io.Reader
+	body     io.Closer
+	watchdog *silence.Watchdog
+}
+
+func (b watchedBody) Close() error {
+	defer b.watchdog.Stop()
+	return b.body.Close()
+}
+
 // ExportVolume writes the files of a volume as they were at one moment. It stops no unit, and fails if
 // they change meanwhile. After an error, the output is unusable.
 //
 // ClientConfig.Timeout does not apply.
 func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error {
-	resp, err := c.request(ctx, http.MethodGet, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, nil)
+	resp, err := c.transfer(ctx, http.MethodGet, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, nil)
 	if err != nil {
 		return explainArchive(err)
 	}
@@ -58,7 +84,7 @@ func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.
 //
 // ClientConfig.Timeout does not apply.
 func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, _ error) {
-	resp, err := c.request(ctx, http.MethodPut, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
+	resp, err := c.transfer(ctx, http.MethodPut, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, r)
 	if err != nil {
 		return "", explainArchive(err)
 	}
@@ -75,7 +101,7 @@ func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.
 //
 // ClientConfig.Timeout does not apply.
 func (c *Client) CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error {
-	resp, err := c.request(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
+	resp, err := c.transfer(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, r)
 	if err != nil {
 		return explainArchive(err)
 	}
@@ -130,7 +156,7 @@ func (e *exportWriter) Write(p []byte) (int, error) {
 		e.w.Header().Set("Trailer", resultTrailer)
 	}
 	control := http.NewResponseController(e.w)
-	_ = control.SetWriteDeadline(time.Now().Add(archiveSilence)) // without deadlines, the context ends the export
+	_ = control.SetWriteDeadline(time.Now().Add(silence.Limit)) // without deadlines, the context ends the export
 	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	return e.w.Write(p)
 }
@@ -166,7 +192,7 @@ type importReader struct {
 }
 
 func (r importReader) Read(p []byte) (int, error) {
-	_ = r.control.SetReadDeadline(time.Now().Add(archiveSilence)) // without deadlines, there is no limit to replace
+	_ = r.control.SetReadDeadline(time.Now().Add(silence.Limit)) // without deadlines, there is no limit to replace
 	defer func() { _ = r.control.SetReadDeadline(time.Time{}) }()
 	return r.Reader.Read(p)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 
 	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/schedule/internal/backend"
 	"github.com/strakeproject/strake/unit"
 )
@@ -46,7 +47,7 @@ func (c *Client) Build(ctx context.Context, b unit.Build, files io.Reader, outpu
 	body, pipe := io.Pipe()
 	defer body.Close()
 	go func() { pipe.CloseWithError(writeBuild(pipe, b, files)) }()
-	resp, err := c.request(ctx, http.MethodPost, buildsPath, nil, tarBody{body})
+	resp, err := c.transfer(ctx, http.MethodPost, buildsPath, nil, body)
 	if err != nil {
 		return unit.Image{}, explainBuild(err)
 	}
@@ -200,7 +201,7 @@ func (s *buildStream) send(frame buildFrame) error {
 		s.heartbeat.Go(s.beat)
 	}
 	control := http.NewResponseController(s.w)
-	_ = control.SetWriteDeadline(time.Now().Add(archiveSilence)) // without deadlines, the context ends the build
+	_ = control.SetWriteDeadline(time.Now().Add(silence.Limit)) // without deadlines, the context ends the build
 	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	if err := json.NewEncoder(s.w).Encode(frame); err != nil {
 		return err

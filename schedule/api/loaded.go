@@ -47,7 +47,7 @@ type loadResults struct {
 
 // LoadImages implements [ImageLoader]. ClientConfig.Timeout does not apply.
 func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageOptions) ([]LoadResult, error) {
-	resp, err := c.request(ctx, http.MethodPost, loadedPath, url.Values{"add": {strconv.FormatBool(o.Add)}}, tarBody{archive})
+	resp, err := c.transfer(ctx, http.MethodPost, loadedPath, url.Values{"add": {strconv.FormatBool(o.Add)}}, archive)
 	if err != nil {
 		return nil, explainLoaded(err)
 	}

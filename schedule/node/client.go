@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -191,9 +192,14 @@ func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) 
 
 // call sends a request to the daemon of a machine, and decodes its response into result.
 func (c *Client) call(ctx context.Context, m trust.Machine, method, path string, body []byte, result any) error {
+	ctx, watchdog := silence.Watch(ctx, silence.Limit)
+	defer watchdog.Stop()
 	request, err := http.NewRequestWithContext(ctx, method, c.cfg.apiURL(m)+path, bytes.NewReader(body))
 	if err != nil {
 		return err
+	}
+	if len(body) > 0 {
+		request.Body = io.NopCloser(watchdog.Reader(request.Body))
 	}
 	response, err := c.transport.RoundTrip(request)
 	if err != nil {

@@ -296,3 +296,18 @@ func TestABackupFailsIfItsFolderHasGoneMeanwhile(t *testing.T) {
 		t.Errorf("got %v, want ErrUnreachable", err)
 	}
 }
+
+func TestAStalledConnectionEndsResticAndOnlyThat(t *testing.T) {
+	needRestic(t)
+	dir := t.TempDir()
+	ok(t, os.WriteFile(dir+"/file", []byte(rand.Text()), 0o600))
+	r := restic.Repository{Address: t.TempDir(), Password: "hush"}
+	ok(t, r.Init(t.Context()))
+	silent, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0") // the kernel accepts, and no program reads
+	ok(t, err)
+	defer silent.Close()
+	stalled := restic.Repository{Address: "rest:http://" + silent.Addr().String(), Password: "hush"}.WithSilence(2 * time.Second)
+	wantError(t, stalled.Verify(t.Context()), "no data has moved for 2s")
+	_, err = r.WithSilence(2*time.Second).Save(t.Context(), dir, restic.SaveOptions{Time: time.Now()})
+	ok(t, err)
+}

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/command"
 )
 
 // This file has the backups of container images. Each image has one backup, which all histories share. It has no end by
@@ -48,7 +50,7 @@ func NameImages(dir string, ids []string) (tag string, _ error) {
 // unnamedImages returns the IDs of the backups of images that no backup names. A cluster saves an image before the backup
 // that names it. So an image stays until its history has a later such backup.
 func (r Repository) unnamedImages(ctx context.Context) (ids []string, _ error) {
-	all, err := r.list(ctx, dataLimit)
+	all, err := r.list(ctx, command.NoLimit)
 	if err != nil || !slices.ContainsFunc(all, func(s Snapshot) bool { return s.Image() != "" }) {
 		return nil, err
 	}

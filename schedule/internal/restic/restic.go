@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -38,7 +39,6 @@ const (
 
 	// reachLimit is the time for a small request. restic itself would retry for a quarter of an hour.
 	reachLimit = time.Minute
-	dataLimit  = 48 * time.Hour
 	// lockLimit is the longest wait for another restic.
 	lockLimit = time.Hour
 	// thinningLimit replaces it in Thin, which can wait for another time.
@@ -72,6 +72,7 @@ type Repository struct {
 
 	wrapper  []string      // runs restic, see bindCommand
 	patience time.Duration // with a lock; 0 is lockLimit
+	silence  time.Duration // 0 is silence.Limit
 }
 
 // Check returns an error if this machine lacks restic.
@@ -114,7 +115,7 @@ func (r Repository) Forget(ctx context.Context, id string) error {
 // forget notices a refusal, after which version 0.18.0 exits with 0.
 func (r Repository) forget(ctx context.Context, args ...string) error {
 	var complaints strings.Builder
-	err := r.run(ctx, dataLimit, command.Stream{Err: &complaints}, append([]string{"forget"}, args...)...)
+	err := r.run(ctx, command.NoLimit, command.Stream{Err: &complaints}, append([]string{"forget"}, args...)...)
 	if err == nil && strings.Contains(complaints.String(), "unable to remove") {
 		return failure("forget", complaints.String())
 	}
@@ -125,7 +126,7 @@ func (r Repository) forget(ctx context.Context, args ...string) error {
 func (r Repository) Verify(ctx context.Context) error {
 	var complaints strings.Builder
 	// A backup beside the check does no harm: restic lists the snapshots before the index, and the index before the data.
-	err := r.run(ctx, dataLimit, command.Stream{Err: &complaints}, "check", "--no-lock")
+	err := r.run(ctx, command.NoLimit, command.Stream{Err: &complaints}, "check", "--no-lock")
 	if err != nil && damage.MatchString(complaints.String()) {
 		return kindError{err, ErrDamaged}
 	}
@@ -150,6 +151,7 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 		}
 	}
 	s.Grace = 10 * time.Second // to remove its lock
+	s.Silence = cmp.Or(r.silence, silence.Limit)
 	s.Env = slices.Concat([]string{"GOGC=50"}, s.Env, r.Env, []string{
 		"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",
 		"RESTIC_REPOSITORY_FILE=", "RESTIC_PASSWORD_FILE=", "RESTIC_PASSWORD_COMMAND=",

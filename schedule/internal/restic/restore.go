@@ -122,9 +122,9 @@ func (r Repository) restoreOnce(ctx context.Context, s Snapshot, dir string, rep
 	if s.Folder != "" {
 		args = append(args, "--include=/"+s.Folder)
 	}
-	err := r.run(ctx, dataLimit, stream, append(args, "--sparse")...)
+	err := r.run(ctx, command.NoLimit, stream, append(args, "--sparse")...)
 	if err != nil && strings.Contains(err.Error(), "unknown flag") { // version 0.14
-		err = r.run(ctx, dataLimit, stream, args...)
+		err = r.run(ctx, command.NoLimit, stream, args...)
 	}
 	if err != nil && isDamaged {
 		err = kindError{err, ErrDamaged}
@@ -200,7 +200,7 @@ func setAside(path string) error {
 // Dump writes one file of a backup, or without a name all files as a tar file. The error matches ErrDamaged if the repository has lost a part of it.
 func (r Repository) Dump(ctx context.Context, w io.Writer, id, file string) error {
 	var complaints strings.Builder
-	err := r.run(ctx, dataLimit, command.Stream{Out: w, Err: &complaints}, "dump", "--no-lock", id, "/"+file)
+	err := r.run(ctx, command.NoLimit, command.Stream{Out: w, Err: &complaints}, "dump", "--no-lock", id, "/"+file)
 	if err != nil && damage.MatchString(complaints.String()) {
 		return kindError{err, ErrDamaged}
 	}

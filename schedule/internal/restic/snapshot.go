@@ -170,10 +170,10 @@ func (r Repository) backUp(ctx context.Context, dir string, s Snapshot, parent s
 			unreadable = append(unreadable, strings.TrimPrefix(m.Item, dir+"/"))
 		}
 	}}
-	err := r.run(ctx, dataLimit, stream, args...)
+	err := r.run(ctx, command.NoLimit, stream, args...)
 	if err != nil && strings.Contains(err.Error(), "unknown feature flag") { // a later version may drop it
 		stream.Env = nil
-		err = r.run(ctx, dataLimit, stream, args...)
+		err = r.run(ctx, command.NoLimit, stream, args...)
 	}
 	if err == nil && s.ID == "" {
 		err = errors.New("restic backup has named no snapshot")

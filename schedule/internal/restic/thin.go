@@ -21,7 +21,7 @@ const forgetBatch = 500
 // It soon fails with ErrLocked while another restic works.
 func (r Repository) Thin(ctx context.Context, history string, now time.Time) (deleted int, _ error) {
 	r.patience = thinningLimit
-	all, err := r.list(ctx, dataLimit, hostFlag(history))
+	all, err := r.list(ctx, command.NoLimit, hostFlag(history))
 	if err != nil {
 		return 0, err
 	}
@@ -42,7 +42,7 @@ func (r Repository) Thin(ctx context.Context, history string, now time.Time) (de
 		return deleted, err
 	}
 	// With "forget --prune", version 0.18.0 also prunes the data of the backups that it has failed to delete.
-	return deleted, errors.Join(errImages, r.run(ctx, dataLimit, command.Stream{}, "prune"))
+	return deleted, errors.Join(errImages, r.run(ctx, command.NoLimit, command.Stream{}, "prune"))
 }
 
 // needless returns the IDs of the backups that Thin deletes by age. The backups of each path are a series of their own.

@@ -27,6 +27,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -35,9 +36,6 @@ import (
 
 // Path is the route of a Copier, below [record.Machine.Endpoint].
 const Path = "/strake/v1/volume"
-
-// silenceLimit ends a request whose source sends nothing. The source first lists all files.
-const silenceLimit = 5 * time.Minute
 
 // Copier is both ends of a transfer on one machine. It implements agentparts.Copier.
 type Copier struct {
@@ -170,7 +168,7 @@ func (c *Copier) inspect(ctx context.Context, v unit.Volume) (path string, setti
 // get requests a part of a volume from the source, and passes the response to a function.
 func (c *Copier) get(ctx context.Context, m record.Move, volume int, part string, read func(io.Reader) error) error {
 	query := fmt.Sprintf("batch=%s&volume=%d&part=%s", m.Batch, volume, part)
-	return Get(ctx, c.reg, c.transport, m.From, query, silenceLimit, func(r io.Reader, _ *http.Response) error { return read(r) })
+	return Get(ctx, c.reg, c.transport, m.From, query, silence.Limit, func(r io.Reader, _ *http.Response) error { return read(r) })
 }
 
 // Get sends a query to Path on a machine. It ends the request if that sends nothing for the time limit.
@@ -183,10 +181,8 @@ func Get(ctx context.Context, reg *recordstore.Registry, transport http.RoundTri
 	if i < 0 || !strings.HasPrefix(machines[i].Endpoint, "https://") {
 		return errors.New("the source is out of reach over TLS")
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	silence := time.AfterFunc(limit, func() { cancel(fmt.Errorf("timeout: the source has sent nothing for %v", limit)) })
-	defer silence.Stop()
+	ctx, watchdog := silence.Watch(ctx, limit)
+	defer watchdog.Stop()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, machines[i].Endpoint+Path+"?"+query, nil)
 	if err != nil {
 		return err
@@ -200,16 +196,5 @@ func Get(ctx context.Context, reg *recordstore.Registry, transport http.RoundTri
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 1024)) // a part of the reason is enough
 		return fmt.Errorf("on the source: %s", strings.TrimSpace(string(text)))
 	}
-	return read(watchedReader{response.Body, silence, limit}, response)
-}
-
-type watchedReader struct {
-	io.Reader
-	silence *time.Timer
-	limit   time.Duration
-}
-
-func (r watchedReader) Read(p []byte) (int, error) {
-	r.silence.Reset(r.limit)
-	return r.Reader.Read(p)
+	return read(watchdog.Reader(response.Body), response)
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/imagearchive"
 	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -228,6 +229,8 @@ func (j *buildJob) run(ctx context.Context, output io.Writer, flags ...string) (
 	defer cancel()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	ctx, watchdog := silence.Watch(ctx, silence.Limit) // for the downloads of a build
+	defer watchdog.Stop()
 	killed, kill := context.WithCancel(context.WithoutCancel(ctx))
 	defer kill()
 	log := &buildLog{w: output, onError: stop}
@@ -243,7 +246,11 @@ func (j *buildJob) run(ctx context.Context, output io.Writer, flags ...string) (
 		j.watch(ctx, killed, stop)
 		kill()
 	}()
-	err := cmd.Run()
+	err := cmd.Start()
+	if err == nil {
+		go watchdog.Follow(ctx, cmd.Process.Pid)
+		err = cmd.Wait()
+	}
 	kill()
 	<-watched
 	j.wasKilled = cmd.ProcessState != nil && !cmd.ProcessState.Exited()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -35,8 +36,6 @@ type peers struct {
 
 const (
 	offerTimeout = 5 * time.Second
-	// silence ends a copy that has stalled. A sender is silent while Podman reads a layer.
-	silence = 5 * time.Minute
 	// copyTimeout limits a whole copy.
 	copyTimeout = 6 * time.Hour
 	// maxAsked is the number of peers that a machine asks at once.
@@ -148,7 +147,7 @@ type patientWriter struct {
 func (p *patientWriter) Write(data []byte) (int, error) {
 	p.hasBegun = true
 	control := http.NewResponseController(p.w)
-	_ = control.SetWriteDeadline(time.Now().Add(silence)) // without deadlines, the context ends the copy
+	_ = control.SetWriteDeadline(time.Now().Add(silence.Limit)) // without deadlines, the context ends the copy
 	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	return p.w.Write(data)
 }
@@ -260,7 +259,7 @@ func (s *Store) copyFromPeers(ctx context.Context, repository, id string, accept
 			continue
 		}
 		err = s.receive(ctx, o, repository, storedLayers())
-		isHopeless := errors.Is(err, imagearchive.ErrNoSpace) || errors.Is(err, errSilent)
+		isHopeless := errors.Is(err, imagearchive.ErrNoSpace) || errors.Is(err, silence.ErrStalled)
 		if err != nil && !isHopeless { // a layer may have gone since, or be unusable
 			err = s.receive(ctx, o, repository, nil)
 		}
@@ -296,16 +295,14 @@ func (s *Store) download(ctx context.Context, o offer, dir string, present map[s
 	if err != nil {
 		return image, err
 	}
-	streaming, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	watchdog := time.AfterFunc(silence, func() { cancel(errSilent) })
+	streaming, watchdog := silence.Watch(ctx, silence.Limit)
 	defer watchdog.Stop()
 	body, err := s.peers.request(streaming, http.MethodPost, o.url, text)
 	if err != nil {
 		return image, err
 	}
 	defer body.Close()
-	image, err = unpackOne(watchedReader{body, watchdog}, dir, o.ID, present)
+	image, err = unpackOne(watchdog.Reader(body), dir, o.ID, present)
 	image.IsOCI = o.IsOCI
 	return image, err
 }
@@ -322,18 +319,6 @@ func unpackOne(archive io.Reader, dir, id string, present map[string]int64) (ima
 	}
 	return images[i], nil
 }
-
-type watchedReader struct {
-	io.Reader
-	watchdog *time.Timer
-}
-
-func (r watchedReader) Read(p []byte) (int, error) {
-	r.watchdog.Reset(silence)
-	return r.Reader.Read(p)
-}
-
-var errSilent = fmt.Errorf("the sender was silent for %v", silence)
 
 // add hands an unpacked image to Podman, and tags it. It goes on if ctx ends, because a killed Podman leaves layers behind.
 func (s *Store) add(ctx context.Context, dir string, image imagearchive.Image, repository string) error {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -140,9 +141,11 @@ func runPull(ctx context.Context, name string, flags []string) (string, error) {
 	reason := fmt.Sprintf("pull %s: the registry answers 429 Too Many Requests; a login may have a higher limit", name)
 	log := &pullLog{onLimit: func() { cancel(&unit.LackError{Reason: reason}) }}
 	argv := slices.Concat([]string{"podman", "pull", "--quiet", "--log-level=debug"}, flags, []string{name})
-	err := command.Stream{Out: &id, Err: log}.Run(ctx, pullTimeout, argv...)
+	err := command.Stream{Out: &id, Err: log, Silence: silence.Limit}.Run(ctx, pullTimeout, argv...)
 	exit, hasRun := errors.AsType[*exec.ExitError](err)
 	switch {
+	case errors.Is(err, silence.ErrStalled):
+		err = fmt.Errorf("pull %s: %w", name, err)
 	case hasRun && exit.Exited():
 		err = &unit.LackError{Reason: fmt.Sprintf("pull %s: %s", name, cmp.Or(strings.TrimSpace(log.message+string(log.rest)), exit.Error()))}
 	case hasRun: // without the log
