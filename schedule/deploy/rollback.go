@@ -11,10 +11,11 @@ import (
 
 // RollbackOptions change the plan of [NewRollbackPlan]. The zero value takes back the last release.
 type RollbackOptions struct {
-	// To, Data and Keep are as in [record.Rollback].
-	To   int
-	Data bool
-	Keep []string
+	// To, Data, Keep and KeepData are as in [record.Rollback].
+	To       int
+	Data     bool
+	Keep     []string
+	KeepData []string
 }
 
 // Rollback is the part of a [Plan] that only a rollback has.
@@ -33,7 +34,8 @@ type Rollback struct {
 // Apply fails with record.ErrStaleRelease if the application has got another release since the plan. So a plan that is
 // applied twice goes back once.
 func NewRollbackPlan(ctx context.Context, client *api.Client, application string, o RollbackOptions) (*Plan, error) {
-	return newRollbackPlan(ctx, client, record.Rollback{Application: record.ApplicationName(application), To: o.To, Data: o.Data, Keep: o.Keep})
+	q := record.Rollback{Application: record.ApplicationName(application), To: o.To, Data: o.Data, Keep: o.Keep, KeepData: o.KeepData}
+	return newRollbackPlan(ctx, client, q)
 }
 
 func newRollbackPlan(ctx context.Context, client *api.Client, q record.Rollback) (*Plan, error) {

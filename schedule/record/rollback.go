@@ -21,6 +21,8 @@ type Rollback struct {
 	To int `json:"to,omitempty"`
 	// Data also brings back the data from the end of that release. The present data becomes kept data.
 	Data bool `json:"data,omitempty"`
+	// KeepData names the volumes that may keep their present data. Without it, Data fails unless each volume goes back.
+	KeepData []string `json:"keepData,omitempty"`
 	// Points replaces To and Data. It names recovery points from before one update, at most one of each group.
 	Points []string `json:"points,omitempty"`
 	// Keep names units whose services keep their present files.

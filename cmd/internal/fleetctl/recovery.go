@@ -187,7 +187,7 @@ func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk re
 	case record.RiskUndo:
 		a.note("Volume %s goes back to %s. The application loses its later writes, which remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
 		for _, other := range plan.Move.Volumes {
-			if other.Name != v.Name {
+			if other.Name != v.Name && !slices.Contains(plan.Move.Skipped, other.Name) {
 				a.note("  volume %s goes back with it", other.Name)
 			}
 		}

@@ -14,8 +14,8 @@ import (
 
 type rollbackCmd struct {
 	DryRun      bool     `short:"n" help:"Print the plan with the changed lines, but do not carry it out."`
-	Data        bool     `xor:"data" help:"Also bring back the data from the end of that release."`
-	Keep        []string `xor:"data" placeholder:"UNIT" help:"Let the service of this unit stay as it is."`
+	Data        bool     `help:"Also bring back all data from the end of that release."`
+	Keep        []string `placeholder:"NAME" help:"Let the service of this unit stay as it is. With --data, name a volume that has no recovery point."`
 	Yes         bool     `short:"y" help:"Do not ask. You accept a downgrade or lost writes, and confirm that a lost machine is off."`
 	Application string   `arg:"" help:"Name from application list."`
 	Number      string   `arg:"" optional:"" help:"Number from releases. Default: the release before the present one."`
@@ -32,7 +32,11 @@ func (c *rollbackCmd) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	const failed = "Error rolling back"
-	plan, err := deploy.NewRollbackPlan(ctx, a.api, c.Application, deploy.RollbackOptions{To: to, Data: c.Data, Keep: c.Keep})
+	options := deploy.RollbackOptions{To: to, Keep: c.Keep}
+	if c.Data {
+		options = deploy.RollbackOptions{To: to, Data: true, KeepData: c.Keep}
+	}
+	plan, err := deploy.NewRollbackPlan(ctx, a.api, c.Application, options)
 	if err != nil {
 		return a.failEach(ctx, failed, err)
 	}

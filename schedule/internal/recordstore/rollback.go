@@ -226,7 +226,11 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 	e.Commit = w.like.Commit
 	e.WithData = plan.Restores != nil
 	wasUnderWay := d.Present().IsUnderWay()
-	isOwn := func(secret string) bool {
+	goesBack := func(secret string) bool {
+		if server := w.loginOf(secret); server != nil && !goesBackWithData(server.Unit, plan.Restores) {
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("the secret %s keeps its value, because the data of %s stays, and may need it", secret, server.Name))
+			return false
+		}
 		i := slices.IndexFunc(d.cluster, func(u record.Unit) bool {
 			return u.Application != d.Application && slices.Contains(release.SecretsOf(u), secret)
 		})
@@ -235,7 +239,7 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 		}
 		return i < 0
 	}
-	units, err := r.goBack(ctx, w, e, nil, isOwn)
+	units, err := r.goBack(ctx, w, e, nil, goesBack)
 	if err != nil {
 		return plan, nil, err
 	}
@@ -272,6 +276,9 @@ func (r *Registry) planRollback(ctx context.Context, d *draft, q record.Rollback
 
 // check refuses a rollback that would keep an unknown unit, or a file without its data.
 func (w *wayBack) check(q record.Rollback) error {
+	if q.KeepData != nil && !q.Data {
+		return invalid.Errorf("all volumes keep their data, unless the data goes back")
+	}
 	cluster := release.ByName(w.cluster)
 	for _, name := range q.Keep {
 		if !release.IsMember(cluster[name], w.Application) {
