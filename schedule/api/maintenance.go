@@ -165,14 +165,10 @@ func (s Status) unrecorded(id string, before Status) (names []string) {
 	return names
 }
 
-// maintenanceKey is the metadata of a machine between Drain and Undrain. Its value is the state that
-// the machine had before.
-const maintenanceKey = "after-maintenance"
-
 // Drain prepares a machine for a reboot. It moves the units away, and waits until the ones that
 // worked also work on their new machines. Units that no other machine can run stay. A unit that
 // does not work elsewhere returns, and the error matches [ErrMoveFailed]. A retry is safe, and tries
-// another machine.
+// another machine. Drain stops no running job: it waits for its end, or that of ctx.
 func (c *Client) Drain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil {
@@ -182,22 +178,20 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if m.Metadata[maintenanceKey] == "" {
-		if err := c.SetMetadata(ctx, id, maintenanceKey, m.State); err != nil {
+	if m.Metadata[planned.MaintenanceKey] == "" {
+		if err := c.SetMetadata(ctx, id, planned.MaintenanceKey, m.State); err != nil {
 			return err
 		}
 	}
 	if err := c.SetMachineState(ctx, id, schedule.Draining); err != nil {
 		return err
 	}
-	begin := time.Now()
 	_, err = c.awaitDrain(ctx, id, before, func(s Status) string {
 		if _, isUp := s.Machines[id]; !isUp { // it registers again after an outage of the store
 			return "the machine is down"
 		}
 		for name, u := range s.Units { // the reboot would also interrupt the jobs that stay
-			isRunning := slices.ContainsFunc(u.Verdicts, func(v record.Verdict) bool { return v.Machine == id && v.Cause == record.CauseJob })
-			if isRunning && time.Since(begin) < planned.JobPatience {
+			if runsJobOn(u.Verdicts, id) {
 				return "waiting for the job " + name
 			}
 		}
@@ -214,11 +208,11 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 // the error matches [ErrMoveFailed]. The drain has then ended all the same.
 func (c *Client) Undrain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
-	if err != nil || m.Metadata[maintenanceKey] == "" {
+	if err != nil || m.Metadata[planned.MaintenanceKey] == "" {
 		return err
 	}
 	if m.State == record.FormatMachineState(schedule.Draining) { // else an operator has changed it since
-		if err := c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: m.Metadata[maintenanceKey]}, nil); err != nil {
+		if err := c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: m.Metadata[planned.MaintenanceKey]}, nil); err != nil {
 			return err
 		}
 	}
@@ -237,7 +231,7 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	if err = c.bringBack(ctx, id); err != nil && !errors.Is(err, ErrMoveFailed) {
 		return err
 	}
-	return errors.Join(err, c.SetMetadata(ctx, id, maintenanceKey, ""))
+	return errors.Join(err, c.SetMetadata(ctx, id, planned.MaintenanceKey, ""))
 }
 
 func (c *Client) bringBack(ctx context.Context, id string) error {

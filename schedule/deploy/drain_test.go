@@ -2,12 +2,14 @@ package deploy_test
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -78,5 +80,17 @@ func TestInstancesReturnsTheNumberOfTheLastScalePlan(t *testing.T) {
 		w.want(n, "2")
 		_, err = deploy.Instances(w.Context(), w.client, "db")
 		w.want(err, "the cluster has no template db@: .*")
+	})
+}
+
+func TestThePlanOfALeaveNamesWhatWouldStay(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(webOnM1 + onM1("bound", "Require=hostname=m1"))
+		starts := w.countStarts()
+		plan, err := leaving.NewPlan(w.Context(), w.reg, "m1")
+		w.ok(err)
+		w.want(fmt.Sprint(len(plan.Blocked), plan.Blocked[0].Unit), "1bound.service")
+		time.Sleep(time.Minute)
+		w.want(w.countStarts() == starts, "true")
 	})
 }

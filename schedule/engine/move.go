@@ -179,6 +179,8 @@ func (r *rollouts) awaitPreparation(m record.Move, w *phaseWatch) record.Move {
 		return fail(m, "")
 	case procedure.KindOf(m) == procedure.Extract:
 		return succeed(m)
+	case r.hasRunningJob(m) && m.Cause == record.MoveDrain && r.layout.Machines[m.From].Metadata[planned.MaintenanceKey] != "":
+		return m
 	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(planned.JobPatience)):
 		return waitFor(m, fmt.Sprintf("a running job, for at most %v", planned.JobPatience))
 	}

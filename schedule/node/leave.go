@@ -127,7 +127,7 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 }
 
 // HandOver moves the units of this machine to others, waits until its copies of volumes have current
-// replacements, and then removes it like Remove. It fails if a unit cannot move, or needs data that would stay. After
+// replacements, and then removes it like Remove. It first plans all moves, and fails if a unit cannot move, or needs data that would stay. After
 // an error, the machine takes units again. After a crash it stays drained, and the next call goes on.
 // [Node.ForceLeave] then ends the node.
 func (c *Client) HandOver(ctx context.Context, o HandOverOptions) (r Removal, err error) {
@@ -149,6 +149,9 @@ func (c *Client) HandOver(ctx context.Context, o HandOverOptions) (r Removal, er
 	}
 	copies := leaving.Copies{Registry: c.registry, Machine: self.ID, AllowFewer: o.FewerCopies}
 	if err := copies.Check(ctx); err != nil {
+		return r, err
+	}
+	if err := c.checkPlan(ctx); err != nil {
 		return r, err
 	}
 	defer func() {
@@ -193,7 +196,24 @@ func (c *Client) moveAway(ctx context.Context, timeout time.Duration) error {
 	if err := c.handOverGroups(ctx); err != nil {
 		return err
 	}
-	return c.checkNoUnitNeedsData(ctx, id)
+	volumes, err := c.registry.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	return c.checkNoUnitNeedsData(ctx, id, volumes)
+}
+
+// checkPlan fails before the first move if moveAway would fail after the last one.
+func (c *Client) checkPlan(ctx context.Context) error {
+	id := c.id.Self().ID
+	plan, err := leaving.NewPlan(ctx, c.registry, id)
+	if err != nil {
+		return err
+	}
+	if len(plan.Blocked) > 0 {
+		return c.explainBlocked(ctx, id, plan.Blocked)
+	}
+	return c.checkNoUnitNeedsData(ctx, id, plan.Volumes)
 }
 
 // explainBlocked names each unit that stays on a machine, with the command that moves its own data.
@@ -209,11 +229,7 @@ func (c *Client) explainBlocked(ctx context.Context, id string, blocked []schedu
 }
 
 // checkNoUnitNeedsData fails if a unit could not start without a machine. A drain knows only the loaded units.
-func (c *Client) checkNoUnitNeedsData(ctx context.Context, id string) error {
-	volumes, err := c.registry.Volumes(ctx)
-	if err != nil {
-		return err
-	}
+func (c *Client) checkNoUnitNeedsData(ctx context.Context, id string, volumes []record.Volume) error {
 	units, err := c.registry.Units(ctx)
 	if err != nil {
 		return err

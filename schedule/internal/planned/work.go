@@ -159,3 +159,7 @@ func (w Work) ExcusesProblem(u record.UnitSummary, v record.Verdict, now time.Ti
 
 // JobPatience is the time for which a drain or a rebalance waits for a running job.
 const JobPatience = 5 * time.Minute
+
+// MaintenanceKey is the metadata of a machine that is drained for a reboot, or to leave. Its value is the state that the
+// machine had before. No person has chosen the moment of such a drain, so it waits for a running job without a limit.
+const MaintenanceKey = "after-maintenance"
