@@ -45,6 +45,7 @@ const (
 	caveatLastWrites                          // the fail-over is automatic
 	caveatUnconfirmed                         // no second machine has confirmed the images and paths
 	caveatPlainService                        // no machine checks the programs of a service
+	caveatSilent                              // the machine of a unit with Failover= has missed this request, but is not lost
 	caveatUnknownStore                        // View has no Voters
 	caveatTooManyLosses                       // the cluster is too large for a plan of each loss
 )
@@ -70,6 +71,7 @@ var caveatKinds = map[caveatKind]struct {
 	caveatUnconfirmed:   {record.SurvivesUnknown, false, "%[2]s has not confirmed the images and paths of %[3]s"},
 	caveatPlainService:  {record.SurvivesUnknown, false, "%[2]s would take %[3]s, but nothing has checked its program there"},
 	caveatFailingOver:   {record.SurvivesUnknown, true, "%[3]s has lost its machine, and waits for its automatic fail-over"},
+	caveatSilent:        {record.SurvivesUnknown, false, "%[1]s has not answered"},
 	caveatUnknownStore:  {record.SurvivesUnknown, false, "the members of the store are unknown"},
 	caveatTooManyLosses: {record.SurvivesUnknown, false, "the cluster is too large for a plan of each loss"},
 	caveatLastWrites:    {record.SurvivesYes, true, "%[2]s would go on with its copy of volume %[3]s, without the writes since the last snapshot"},
@@ -132,6 +134,8 @@ func (j *judge) caveatsOf(a record.Application, units []record.UnitSummary) (all
 			case j.isInReach(v.Machine):
 				machines = distinct.Append(machines, v.Machine)
 				all = append(all, j.caveatsOfUnit(u, v.Machine)...)
+			case slices.Contains(j.Silent, v.Machine) && j.layout.IsUp(v.Machine) && j.hasFailover(u.Name):
+				all = append(all, caveat{Kind: caveatSilent, Machine: j.Overview.MachineName(v.Machine)})
 			case j.awaitsFailover(u.Name):
 				all = append(all, caveat{Kind: caveatFailingOver, Subject: u.Name})
 			case j.working[familyOf(u)] == nil || j.layout.Home(u.Name).Reason != "":
@@ -153,10 +157,14 @@ func (j *judge) caveatsOf(a record.Application, units []record.UnitSummary) (all
 	return all
 }
 
+func (j *judge) hasFailover(name string) bool {
+	return slices.ContainsFunc(j.layout.Groups, func(g record.VolumeGroup) bool { return g.Failover > 0 && slices.Contains(g.Units, name) })
+}
+
 // awaitsFailover reports whether the data of a unit is out of reach, and a copy will take over by itself.
 func (j *judge) awaitsFailover(name string) bool {
 	return slices.ContainsFunc(j.layout.Groups, func(g record.VolumeGroup) bool {
-		return !j.isInReach(g.Machine) && slices.Contains(g.Units, name) && j.lossOf(g.Machine).data[name].Kind == caveatLastWrites
+		return !j.layout.IsUp(g.Machine) && slices.Contains(g.Units, name) && j.lossOf(g.Machine).data[name].Kind == caveatLastWrites
 	})
 }
 
@@ -324,6 +332,9 @@ func (j *judge) recoveryOf(g record.VolumeGroup) (record.Move, caveat) {
 	if obstacle == nil {
 		i := slices.IndexFunc(points, func(p record.RecoveryPoint) bool { return p.Kind == record.PointCopy && p.Machine == move.To })
 		c.Target = j.Overview.MachineName(move.To)
+		if !j.isInReach(move.To) {
+			points[i].Obstacle = "that machine has not answered"
+		}
 		if points[i].Obstacle == "" {
 			switch {
 			case isStale || !g.Holder(move.To).IsCurrent():

@@ -85,8 +85,12 @@ func TestAFindingHasTheWordsOfAFileOnlyInItsReason(t *testing.T) {
 		}, "web.service kept failing on m2, and was moved to m1", ""},
 		{"unit-keeps-failing", func(s *scene) {
 			s.state.State.Active = "failed"
-			s.addMove(record.Move{Cause: record.MoveHeal, Phase: record.MoveFailed, Rounds: 1, Message: quote})
+			s.addMove(record.Move{Cause: record.MoveHeal, Phase: record.MoveFailed, From: "m1", Rounds: 1, Message: quote})
 		}, "web.service keeps failing, and is retried less and less often", quote},
+		{"unit-keeps-failing", func(s *scene) {
+			s.state.State.Active = "failed"
+			s.addMove(record.Move{Cause: record.MoveHeal, Phase: record.MoveCancelled, From: "m2", Rounds: 1, Message: "the live data of rows is on m2"})
+		}, "web.service keeps failing, and is retried less and less often", ""},
 		{"unit-not-drained", func(s *scene) {
 			s.machines[0].State = schedule.Draining
 			s.addMove(record.Move{Cause: record.MoveDrain, Phase: record.MoveFailed, From: "m1", To: "m2", Message: quote})

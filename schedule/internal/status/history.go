@@ -28,7 +28,11 @@ func recentWork(l *layout.Layout, u record.UnitSummary, past histories, now time
 	case u.Verdict.OK && m.Phase == record.MoveComplete && u.Machine == m.To:
 		warn(code.UnitHealed, journal, "kept failing on "+l.MachineName(m.From)+", and was moved to "+l.MachineName(m.To), "")
 	case !u.Verdict.OK && m.Rounds > 0 && u.Verdict.Kind != record.Unknown && u.Verdict.Kind != record.Unplaced:
-		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often", cmp.Or(m.Message, "it has failed on each machine"))
+		var reason string
+		if isStillThere := m.From == u.Machine; isStillThere { // the message is about that machine
+			reason = cmp.Or(m.Message, "it has failed on each machine")
+		}
+		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often", reason)
 	}
 	if m := u.LastMove(record.MoveDrain); u.IsSentBack() && m.Units[0] == u.Name && l.Machines[m.From].State == schedule.Draining {
 		reason, _, _ := strings.Cut(m.Message, procedure.DataStays) // the unit is back, and so is its data
