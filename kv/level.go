@@ -21,7 +21,8 @@ import (
 //	5      0.3.0    a member may store a part of a log entry
 //	6      0.4.0    members compare their hashes; the timing; all unit options and records up to this version
 //	7      0.5.0    the options and records behind the safe defaults, such as backups of each volume; large v3 values apart
-const MaxLevel = 7
+//	8      0.6.0    nothing in the store; default copies of volumes, and mounts in place of links to the pool
+const MaxLevel = 8
 
 // V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.
 const V3Level = 4

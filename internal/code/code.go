@@ -19,6 +19,8 @@ const (
 	DiskFailed         = "disk-failed"
 	DiskFilling        = "disk-filling"
 	PoolFull           = "pool-full"
+	PoolBroken         = "pool-broken"
+	BootDisabled       = "boot-disabled"
 	AlertFailed        = "alert-failed"
 	AlertsOff          = "alerts-off"
 	PageCertificate    = "page-certificate"
@@ -94,6 +96,7 @@ const (
 	DataElsewhere  = "data-elsewhere"
 	DataUnreadable = "data-unreadable"
 	DataNotInPool  = "data-not-in-pool"
+	DataUnwritable = "data-unwritable"
 )
 
 // Data.
@@ -180,6 +183,8 @@ var table = map[string]Traits{
 	DiskFailed:         {Public: Whole},
 	DiskFilling:        {Public: Whole},
 	PoolFull:           {Public: Whole},
+	PoolBroken:         {Public: Whole},
+	BootDisabled:       {Public: Whole},
 	AlertFailed:        {Public: Whole, SendsNoAlert: true},
 	AlertsOff:          {Public: Whole},
 	PageCertificate:    {Public: Whole},
@@ -242,6 +247,7 @@ var table = map[string]Traits{
 	DataElsewhere:   {Public: Summary, Fault: UnitDown},
 	DataUnreadable:  {Public: Summary, Fault: UnitDown},
 	DataNotInPool:   {Public: Summary, Fault: UnitDown},
+	DataUnwritable:  {Public: Summary, Fault: UnitDown},
 
 	DataChanged:       {Public: Whole},
 	DataInMemory:      {Public: Whole},

@@ -15,6 +15,10 @@ const (
 	StandIns = 7
 	// Schedules is the first level at which each agent runs the timer that comes from Schedule= as it should.
 	Schedules = 7
+	// DefaultCopies is the first level at which each holder keeps a default copy from filling its disk.
+	DefaultCopies = 8
+	// VolumeMounts is the first level at which no machine can go back to a version that needs links to the pool.
+	VolumeMounts = 8
 )
 
 // CheckReleases returns an error with the next step if a cluster is below Releases.

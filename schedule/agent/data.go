@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
@@ -21,7 +22,8 @@ const dataBeat = time.Minute
 //  1. Each change of a unit voids the last look at its volumes. The unit is loaded or started only after a new one.
 //  2. A unit with a fault is unloaded, so that no other unit can start it. Its timer stops, because it would fail.
 //  3. systemd also starts units by itself. Each look leaves a guard in the unit for these starts. A run that gets
-//     past the guard ends after its look. A run that has passed a look only gets a report.
+//     past the guard ends after its look. A run that has passed a look only gets a report, unless it keeps a broken
+//     pool from its repair.
 //  4. While data enters or leaves the pool, its places and records change one by one. A fault then only voids the look.
 //
 // It is owned by the reconciler. Without a VolumeMarker it does nothing.
@@ -58,6 +60,7 @@ type occasion struct {
 	since      time.Time // in UTC, so that == works
 	again      string
 	isOnItsWay bool
+	poolFault  string // of a group of the unit
 }
 
 // update advances all units. It reports whether their epochs have changed.
@@ -87,6 +90,7 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 			since:      s.Since.UTC(),
 			again:      r.history(name).again,
 			isOnItsWay: r.pooling.isOnItsWay(u),
+			poolFault:  r.pooling.faultOf(u),
 		}
 		lives := livesOf(r.pooling.groups, u.Unit, d.machine)
 		if now != c.occasion || !maps.Equal(lives, c.lives) {
@@ -198,7 +202,7 @@ func checkData(c *candidate) decision {
 		return waitQuietly("its volumes are not checked yet")
 	}
 	runsOnOtherData := !fault.Unreadable && !c.data.passed.Equal(c.state.Since)
-	mustLeave := c.state.IsDown() || runsOnOtherData
+	mustLeave := c.state.IsDown() || runsOnOtherData || fault.Code == code.DataUnwritable
 	d := refuse(record.FindingCode(fault.Code), fault.String())
 	switch {
 	case !c.isLoaded():

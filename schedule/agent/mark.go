@@ -51,7 +51,7 @@ type dataLook struct {
 // result is for the epochs of the last look.
 func (m *marks) look(ctx context.Context, u record.Unit, s unit.State, last dataLook) (dataLook, error) {
 	l := dataLook{epochs: last.epochs, isComplete: last.isComplete}
-	if m.alone || last.isComplete && s.Name != "" {
+	if m.alone || last.isComplete && s.Name != "" && !m.isPruned(ctx, u, s, last) {
 		if m.alone {
 			_ = m.attach(ctx, u, s, &l) // only the store gives errors
 		}
@@ -106,6 +106,17 @@ func (m *marks) look(ctx context.Context, u record.Unit, s unit.State, last data
 	return l, nil
 }
 
+// isPruned reports whether Podman has forgotten a volume in the pool. Its files are there, but it needs an attach.
+func (m *marks) isPruned(ctx context.Context, u record.Unit, s unit.State, l dataLook) bool {
+	return s.IsDown() && slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool {
+		if !epoch.IsLive(l.epochs[v.Name]) {
+			return false
+		}
+		_, _, err := m.marker.InspectVolume(ctx, v)
+		return errors.Is(err, fs.ErrNotExist)
+	})
+}
+
 // attach brings the live data of the pool to the places of a unit that does not run.
 func (m *marks) attach(ctx context.Context, u record.Unit, s unit.State, l *dataLook) error {
 	for _, v := range u.Profile.Volumes {
@@ -123,6 +134,9 @@ func (m *marks) attach(ctx context.Context, u record.Unit, s unit.State, l *data
 func poolFault(v unit.Volume, err error) stored.DataFault {
 	if err == nil {
 		return stored.DataFault{}
+	}
+	if errors.Is(err, agentparts.ErrPoolBroken) {
+		return stored.DataFault{Volume: v.Name, Code: code.DataUnwritable, Reason: "is in a broken pool"}
 	}
 	return stored.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
 }

@@ -162,6 +162,14 @@ func (p *pooling) isOnItsWay(u desiredUnit) bool {
 	return false
 }
 
+// faultOf returns why this machine cannot use the live data of a unit, or "".
+func (p *pooling) faultOf(u desiredUnit) (fault string) {
+	for _, v := range u.Profile.Volumes {
+		fault = cmp.Or(fault, p.groups.Of(v.Name, p.machine).Fault)
+	}
+	return fault
+}
+
 // touches reports whether a unit mounts some volumes, or a part of the pooled ones that contain them.
 func (p *pooling) touches(u desiredUnit, volumes []unit.Volume) bool {
 	for _, v := range volumes {

@@ -45,6 +45,7 @@ const steadyTime = 15 * time.Second
 
 // Admit returns nil if holder may go down together with others. Members of the store go down one at a time.
 // The last working instance of a template or a global unit stays up while another instance is broken.
+// A machine stays up while it runs a job, or would start no unit afterwards.
 // All machines stay up while a copy of a volume is filling or behind.
 func (g *RebootGuard) Admit(ctx context.Context, holder string, others []string) error {
 	o, err := g.Overview(ctx)
@@ -54,6 +55,12 @@ func (g *RebootGuard) Admit(ctx context.Context, holder string, others []string)
 	self := g.machine(o, holder)
 	if self.ID == "" {
 		return nil // it runs no unit
+	}
+	if reason := self.Conditions[record.BootDisabled]; reason != "" {
+		return fmt.Errorf("%s %s: %s", self.Name(), record.BootDisabled, reason)
+	}
+	if err := checkJobs(o, self.ID); err != nil {
+		return err
 	}
 	staying := slices.DeleteFunc(slices.Clone(o.Machines), func(m record.Machine) bool { return m.ID == self.ID || g.isAmong(m, others...) })
 	if err := cmp.Or(checkInstances(o, self.ID, staying), checkCopies(o)); err != nil || len(others) == 0 || g.Members == nil {
@@ -69,6 +76,19 @@ func (g *RebootGuard) Admit(ctx context.Context, holder string, others []string)
 		}
 	}
 	return nil
+}
+
+func checkJobs(o record.Overview, self string) error {
+	for _, u := range o.Units {
+		if runsJobOn(u.Verdicts, self) {
+			return fmt.Errorf("%s runs the job %s", o.MachineName(self), u.Name)
+		}
+	}
+	return nil
+}
+
+func runsJobOn(verdicts []record.Verdict, machine string) bool {
+	return slices.ContainsFunc(verdicts, func(v record.Verdict) bool { return v.Machine == machine && v.Cause == record.CauseJob })
 }
 
 func checkCopies(o record.Overview) error {

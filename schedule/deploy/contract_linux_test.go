@@ -30,6 +30,14 @@ func TestTheFakePoolIsLikeBtrfs(t *testing.T) {
 	simulatePools(t, func(p *pools) { contract.Pool(p.T, p.spareDisk(), p.spareDisk()) })
 }
 
+func TestTheFakePoolFailsLikeBtrfs(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		d := p.spareDisk()
+		setter := func(flag *bool) func(bool) { return func(on bool) { p.locked(func() { *flag = on }) } }
+		contract.FailingPool(p.T, d, contract.PoolFaults{Fill: setter(&d.isFull), FailWrites: setter(&d.failsWrites), Stall: setter(&d.isStalled)})
+	})
+}
+
 func TestTheFakeRepositoryIsLikeRestic(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		ctx, d := p.Context(), p.spareDisk()

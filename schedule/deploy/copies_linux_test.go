@@ -276,7 +276,7 @@ func TestAGroupFailsOverAndKeepsTheUnsentRows(t *testing.T) {
 	faults := map[string]func(p *pools, on bool){
 		"power": func(p *pools, on bool) { map[bool]func(string){true: p.powerOff, false: p.powerOn}[on]("m1") },
 		"link":  func(p *pools, on bool) { p.setCut("m1", on) },
-		"pool":  func(p *pools, on bool) { p.locked(func() { p.disks["m1"].isReadOnly = on }) },
+		"pool":  func(p *pools, on bool) { p.locked(func() { p.disks["m1"].failsWrites = on }) },
 		"daemon": func(p *pools, on bool) {
 			if p.daemons["m1"](); !on {
 				p.powerOn("m1")
@@ -379,7 +379,7 @@ func TestACopyThatIsBehindIsNamedAndNotUsed(t *testing.T) {
 	}{
 		"full holder": {func(p *pools) { p.disks["m2"].isFull = true }, "the copy of volume .* on m2 is behind: .*no space left.*"},
 		"slow link":   {func(p *pools) { p.copyTime = 4 * time.Minute }, ".*is behind: .*too slow.*"},
-		"hung source": {func(p *pools) { p.disks["m1"].hangs = true }, ".*gets no new copies and backups: the pool is busy.*"},
+		"hung source": {func(p *pools) { p.disks["m1"].isStalled = true }, ".*gets no new copies and backups: the pool is busy.*"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulatePools(t, func(p *pools) {
@@ -408,7 +408,7 @@ func TestHoldersRecoverWithoutAPerson(t *testing.T) {
 		want  string
 	}{
 		"lost for long":  {func(p *pools) { p.powerOff("m2") }, 16 * time.Minute, "m3"},
-		"read-only pool": {func(p *pools) { p.kinds(); p.locked(func() { p.disks["m2"].isReadOnly = true }) }, time.Minute, "m3"},
+		"read-only pool": {func(p *pools) { p.kinds(); p.locked(func() { p.disks["m2"].failsWrites = true }) }, time.Minute, "m3"},
 		"lost pool":      {func(p *pools) { p.locked(func() { clear(p.disks["m2"].trees) }) }, time.Minute, "m2"},
 		"bad difference": {func(p *pools) { p.locked(func() { p.disks["m2"].refusesDifferences = true }) }, 3 * time.Minute, "m2"},
 		"cut in a copy": {func(p *pools) {
@@ -717,7 +717,7 @@ func TestTheNextTryTakesAnotherTarget(t *testing.T) {
 
 		p.kinds()
 		p.powerOff("m3")
-		p.locked(func() { p.disks["m1"].isReadOnly = true })
+		p.locked(func() { p.disks["m1"].failsWrites = true })
 		time.Sleep(2 * time.Minute)
 		p.want(p.where(db), "m2")
 	})

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -221,5 +222,20 @@ func TestATimerMakesAComposeServiceAJob(t *testing.T) {
 			w.want(fmt.Sprint(u.Profile.Job, " ", u.DesiredState), want)
 		}
 		w.wantProject(text, "--compose", "[] []")
+	})
+}
+
+func TestARebootLetsARunningJobFinish(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(strings.Replace(nightly("1", ""), "5m", "40m", 1))
+		w.elapse("job.service")
+		begin := time.Now()
+		guard := api.RebootGuard{Overview: w.client.Overview}
+		w.want(guard.Admit(w.Context(), "m1", nil), "m1 runs the job job.service")
+		w.ok(guard.Admit(w.Context(), "m2", nil))
+		w.ok(w.client.Drain(w.Context(), "m1"))
+		w.want(time.Since(begin).Round(5*time.Minute), "40m0s")
+		w.ok(guard.Admit(w.Context(), "m1", nil))
+		w.want(w.problems(), "")
 	})
 }

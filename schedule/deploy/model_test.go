@@ -76,7 +76,7 @@ func (u *modelUnit) get(key string) []string { return u.file.Values("X-Model", k
 func (u *modelUnit) fault() string {
 	m := u.machine
 	isDamaged := len(m.damaged) > 0 && m.damaged[[2]string{m.id, m.pins[u.Name][u.file.Value("Container", "Image")].ID}]
-	lacksRoom := m.noRoom[m.id] && u.get("Writes") != nil
+	lacksRoom := u.get("Writes") != nil && (m.noRoom[m.id] || m.cannotWrite != nil && m.cannotWrite(u))
 	if m.broken[m.id] || strings.Contains(u.image, "bad") || isDamaged || lacksRoom {
 		return "exit"
 	}

@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/iotest"
@@ -25,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -74,7 +77,13 @@ type poolDisk struct {
 	writes      int
 	removed     []string // networks and images
 
-	isFull, isReadOnly, hangs, refusesDifferences, hasBadBlock, refusesPoints, refusesErasure bool
+	originals map[string]time.Time // by volume
+	spareRows int                  // the room for default copies and live data; 0 is endless
+
+	// A failed write makes the pool read-only until its repair. In a full pool, only snapshots still work.
+	isFull, failsWrites, isReadOnly, isStalled bool
+
+	refusesDifferences, hasBadBlock, refusesPoints, refusesErasure bool
 }
 
 func simulatePools(t *testing.T, test func(p *pools)) {
@@ -88,10 +97,11 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 		w.configure = func(cfg *agent.Config) {
 			id := cfg.Machine.ID
 			if p.disks[id] == nil {
-				p.disks[id] = &poolDisk{p: p, id: id, trees: map[string]*tree{}, plain: tree{}.clone()}
+				p.disks[id] = &poolDisk{p: p, id: id, trees: map[string]*tree{}, plain: tree{}.clone(), originals: map[string]time.Time{}}
 			}
 			if m := w.machines[id]; fences[m] == nil { // a boot
 				fences[m], p.disks[id].shows = newGuards(m), map[string]string{}
+				p.disks[id].isReadOnly = false
 			}
 			cfg.Machine.Endpoint, cfg.Machine.Facts[label.PoolFact], cfg.Machine.Facts[label.ResticFact] = "https://"+id, "yes", "yes"
 			k := copies.New(copies.Config{
@@ -107,9 +117,22 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 				root, err := w.store.Get(ctx, "/", kv.GetOptions{})
 				return root.Index, 0, err
 			}
-			w.beside = func(ctx context.Context) { _ = wait.Until(ctx, func() error { return k.Run(ctx, store) }) }
+			w.beside = func(ctx context.Context) {
+				var watching sync.WaitGroup
+				defer watching.Wait()
+				watching.Go(func() { k.Watch(ctx) })
+				_ = wait.Until(ctx, func() error { return k.Run(ctx, store) })
+			}
+			ofHost := cfg.Host.Conditions
+			cfg.Host.Conditions = func(ctx context.Context) record.Conditions {
+				all := record.Conditions{}
+				maps.Copy(all, ofHost(ctx))
+				maps.Copy(all, k.Conditions())
+				return all
+			}
 		}
 		w.onStart = p.migrate
+		w.locked(func() { w.cannotWrite = p.refusesWrites })
 		w.enableHealing()
 		go w.repeat(time.Second, p.write)
 		test(p)
@@ -120,15 +143,12 @@ func (p *pools) write() {
 	writers := map[string]string{}
 	for id, m := range p.machines {
 		for _, u := range m.units {
-			if u.IsDown() || u.Pending || p.isIdle || p.disks[id].isReadOnly || p.Failed() {
+			if u.IsDown() || u.Pending || p.isIdle || p.refusesWrites(u) || p.Failed() {
 				continue
-			}
-			if p.profile[u.file] == nil {
-				p.profile[u.file] = unit.ProfileOf(u.Name, u.file).Volumes
 			}
 			p.clock++
 			last := map[int]bool{}
-			for _, v := range p.profile[u.file] {
+			for _, v := range p.volumesOf(u) {
 				t := p.disks[id].at(v.Name)
 				if t == nil || writers[v.Name] != "" && writers[v.Name] != id || len(t.Rows[v.Name]) == 0 && len(p.rows[v.Name]) > 5 {
 					p.Errorf("%s writes %s on %s, where it has no data, or beside %q", u.Name, v.Name, id, writers[v.Name])
@@ -145,6 +165,24 @@ func (p *pools) write() {
 			}
 		}
 	}
+}
+
+func (p *pools) volumesOf(u *modelUnit) []unit.Volume {
+	if _, isKnown := p.profile[u.file]; !isKnown {
+		p.profile[u.file] = unit.ProfileOf(u.Name, u.file).Volumes
+	}
+	return p.profile[u.file]
+}
+
+func (p *pools) usesPool(u *modelUnit) bool {
+	return slices.ContainsFunc(p.volumesOf(u), func(v unit.Volume) bool { return p.disks[u.machine.id].shows[v.Name] != "" })
+}
+
+// refusesWrites is a write of a unit to its volumes.
+func (p *pools) refusesWrites(u *modelUnit) bool {
+	d := p.disks[u.machine.id]
+	hasFault := d != nil && (d.isFull || d.failsWrites || d.isReadOnly)
+	return hasFault && p.usesPool(u) && (d.tryWrite() != nil || d.isFull)
 }
 
 // at returns the tree that the place of a volume shows.
@@ -197,9 +235,102 @@ func (d *poolDisk) use(name string, f func(*tree) error) error {
 	return f(d.trees[name])
 }
 
+// change is use for a call that reaches the disk below the pool.
+func (d *poolDisk) change(name string, f func(*tree) error) error {
+	for isStalled := true; ; {
+		d.p.locked(func() { isStalled = d.isStalled })
+		if !isStalled || wait.Sleep(d.p.Context(), time.Second) != nil {
+			break
+		}
+	}
+	return d.use(name, func(t *tree) error {
+		if err := d.tryWrite(); err != nil {
+			return err
+		}
+		return f(t)
+	})
+}
+
+func (d *poolDisk) tryWrite() error {
+	if d.isReadOnly = d.isReadOnly || d.failsWrites; d.isReadOnly {
+		return syscall.EROFS
+	}
+	return nil
+}
+
+func (d *poolDisk) Health(context.Context) error {
+	return d.use("", func(*tree) error {
+		switch {
+		case d.isReadOnly:
+			return syscall.EROFS
+		case d.isFull:
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Repair(context.Context) error {
+	return d.use("", func(*tree) error {
+		if d.failsWrites {
+			return syscall.EIO
+		}
+		if m := d.p.machines[d.id]; m != nil {
+			for _, u := range m.units {
+				if !u.IsDown() && d.p.usesPool(u) {
+					return syscall.EBUSY
+				}
+			}
+		}
+		d.isReadOnly = false
+		return nil
+	})
+}
+
+// Spare counts a mebibyte for each row. The snapshots of a group share their rows.
+func (d *poolDisk) Spare() (bytes int64) {
+	d.p.locked(func() {
+		rows := map[string]int{}
+		for _, t := range d.trees {
+			for volume, all := range t.Rows {
+				rows[volume] = max(rows[volume], len(all))
+			}
+		}
+		bytes = int64(cmp.Or(d.spareRows, 1<<30)) << 20
+		for _, n := range rows {
+			bytes -= int64(n) << 20
+		}
+		if d.isFull {
+			bytes = -1
+		}
+	})
+	return bytes
+}
+
+func (*poolDisk) Settle(context.Context, string, unit.Volume) (bool, error) { return true, nil }
+
+func (d *poolDisk) SetOriginalAside(_ context.Context, v unit.Volume) error {
+	return d.use("", func(*tree) error {
+		if len(d.plain.Rows[v.Name]) > 0 {
+			d.originals[v.Name] = time.Now()
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Original(_ context.Context, v unit.Volume) (since time.Time, _ error) {
+	d.p.locked(func() { since = d.originals[v.Name] })
+	return since, nil
+}
+
+func (d *poolDisk) DeleteOriginal(_ context.Context, v unit.Volume) error {
+	d.p.locked(func() { delete(d.originals, v.Name) })
+	return nil
+}
+
 func (d *poolDisk) put(name string, t *tree) error {
 	switch {
-	case d.isReadOnly:
+	case d.tryWrite() != nil:
 		return syscall.EROFS
 	case d.trees[name] != nil:
 		return fs.ErrExist
@@ -220,13 +351,7 @@ func (d *poolDisk) MakeRoom(context.Context, []unit.Volume) error {
 	})
 }
 
-func (d *poolDisk) Describe(ctx context.Context, _ string) error {
-	for hangs := true; ; {
-		if d.p.locked(func() { hangs = d.hangs }); !hangs || wait.Sleep(ctx, time.Second) != nil {
-			return ctx.Err()
-		}
-	}
-}
+func (*poolDisk) Describe(ctx context.Context, _ string) error { return ctx.Err() }
 
 func (d *poolDisk) List(context.Context) (names []string, _ error) {
 	d.p.locked(func() { names = slices.Sorted(maps.Keys(d.trees)) })
@@ -238,7 +363,7 @@ func (d *poolDisk) Create(_ context.Context, name string) error {
 }
 
 func (d *poolDisk) Clone(_ context.Context, from, to string, _ bool) error {
-	return d.use(from, func(t *tree) error { return d.put(to, t) })
+	return d.change(from, func(t *tree) error { return d.put(to, t) })
 }
 
 func (d *poolDisk) CopyVolume(_ context.Context, from, to string, v unit.Volume) error {
@@ -262,20 +387,15 @@ func (d *poolDisk) Rename(from, to string) error {
 }
 
 func (d *poolDisk) Delete(_ context.Context, name string) error {
-	return d.use("", func(*tree) error {
-		if d.isReadOnly {
-			return syscall.EROFS
-		}
+	return d.change("", func(*tree) error {
 		delete(d.trees, name)
 		return nil
 	})
 }
 
 func (d *poolDisk) Version(name string) (version uint64, err error) {
-	err = d.use(name, func(t *tree) error {
-		if version = t.Version; d.isReadOnly {
-			return syscall.EROFS
-		}
+	err = d.change(name, func(t *tree) error {
+		version = t.Version
 		return nil
 	})
 	return version, err
@@ -292,7 +412,10 @@ func (d *poolDisk) ReadMark(name string) (mark []byte, err error) {
 }
 
 func (d *poolDisk) WriteMark(name string, mark []byte) error {
-	return d.use(name, func(t *tree) error {
+	return d.change(name, func(t *tree) error {
+		if d.isFull {
+			return syscall.ENOSPC
+		}
 		t.Mark = mark
 		t.Version++
 		return nil
@@ -308,13 +431,13 @@ func (d *poolDisk) Send(_ context.Context, w io.Writer, name, parent string) err
 	return d.use(name, func(t *tree) error { return json.NewEncoder(w).Encode(stream{parent, t}) })
 }
 
-func (d *poolDisk) Receive(ctx context.Context, r io.Reader, name string, _ func(int64)) error {
+func (d *poolDisk) Receive(ctx context.Context, r io.Reader, name string, report func(int64)) error {
 	var s stream
 	text, err := io.ReadAll(r)
 	if err := errors.Join(err, json.Unmarshal(text, &s), d.MakeRoom(ctx, nil)); err != nil {
 		return err
 	}
-	return d.use(s.Parent, func(parent *tree) error {
+	err = d.use(s.Parent, func(parent *tree) error {
 		if parent == nil {
 			d.p.fullCopies++
 		} else if d.refusesDifferences {
@@ -322,6 +445,13 @@ func (d *poolDisk) Receive(ctx context.Context, r io.Reader, name string, _ func
 		}
 		return d.put(name, s.Tree)
 	})
+	if err != nil {
+		return err
+	}
+	if report(int64(len(text))); ctx.Err() != nil {
+		return errors.Join(context.Cause(ctx), d.Delete(ctx, name))
+	}
+	return nil
 }
 
 func (d *poolDisk) Volumes(name string) (all []unit.Volume, err error) {

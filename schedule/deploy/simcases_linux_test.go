@@ -278,3 +278,19 @@ func TestADeployEndsAlthoughItsServerDoesNotReachTheUnits(t *testing.T) {
 		s.play(round{c, []strike{k}})
 	})
 }
+
+func TestAFullPoolEndsInAMoveToTheCopy(t *testing.T) {
+	simulateCase(t, 2, func(s *simulation) {
+		source := s.shopGroup().Machine
+		s.play(round{s.wait(), []strike{hit("full pool", "source", anyTime, 10*time.Minute)}})
+		s.want(s.shopGroup().Machine == source, "false")
+		s.want(strings.Contains(s.keptNews, "writes-lost"), "false")
+	})
+}
+
+func TestTheShopOutlastsFailedWritesWithoutAPerson(t *testing.T) {
+	simulateCase(t, 0, func(s *simulation) {
+		s.play(round{s.wait(), []strike{hit("failed writes", "source", anyTime, 10*time.Second)}})
+		s.want(s.needsPerson, "false")
+	})
+}

@@ -92,7 +92,7 @@ func (s *simulation) beginRound() {
 func (s *simulation) noteFault(k strike, roles map[string]string) {
 	s.excused = time.Now()
 	s.hasHarmed = s.hasHarmed || !k.isMild && (k.machine == roles["source"] || k.machine == s.shopGroup().Machine)
-	s.hasLostRoom = s.hasLostRoom || k.name == "full disk"
+	s.hasLostRoom = s.hasLostRoom || k.name == "full disk" || k.name == "full pool"
 }
 
 // noteLostDisk excuses the rows that no other disk has. The caller holds the lock.

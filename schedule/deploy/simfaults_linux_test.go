@@ -27,6 +27,9 @@ var allFaults = []fault{
 	{name: "power cut", harm: (*simulation).powerCut},
 	{name: "lost disk", harm: (*simulation).lostDisk},
 	{name: "full disk", harm: (*simulation).fullDisk},
+	{name: "full pool", harm: (*simulation).fullPool},
+	{name: "failed writes", harm: (*simulation).failedWrites},
+	{name: "stalled pool", harm: (*simulation).stalledPool},
 	{name: "isolation", harm: (*simulation).isolation},
 	{name: "cut link", harm: (*simulation).cutLink, isMild: true},
 	{name: "one-way link", harm: (*simulation).oneWayLink, isMild: true},
@@ -197,6 +200,26 @@ func (s *simulation) fullDisk(k blow) {
 	set(true)
 	time.Sleep(k.duration)
 	set(false)
+}
+
+// setFor sets a flag for some time.
+func (s *simulation) setFor(d time.Duration, flag func() *bool) {
+	s.locked(func() { *flag() = true })
+	time.Sleep(d)
+	s.locked(func() { *flag() = false })
+}
+
+// fullPool leaves the reserve on the disk, so the store and Podman work.
+func (s *simulation) fullPool(k blow) {
+	s.setFor(k.duration, func() *bool { return &s.disks[k.machine].isFull })
+}
+
+func (s *simulation) failedWrites(k blow) {
+	s.setFor(k.duration, func() *bool { return &s.disks[k.machine].failsWrites })
+}
+
+func (s *simulation) stalledPool(k blow) {
+	s.setFor(k.duration, func() *bool { return &s.disks[k.machine].isStalled })
 }
 
 // isolation cuts a machine off from all others. Visitors still reach it.

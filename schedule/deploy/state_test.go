@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/level"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -28,7 +29,7 @@ func (l *clusterLevel) Level() int { return int(l.Load()) }
 // guardData gives the world the rules of strake instead of those of fleetd.
 func (w *world) guardData() *clusterLevel {
 	l := &clusterLevel{}
-	l.Store(level.SafeDefaults)
+	l.Store(kv.MaxLevel)
 	w.guarded = l
 	w.reg = recordstore.New(w.store, recordstore.Config{SecretKey: secretKey, GuardData: true, Level: l})
 	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w, Findings: unreachable{w.reg}}})

@@ -53,10 +53,11 @@ type world struct {
 	noLeases    atomic.Bool // as in etcd 3.4
 	slowVolumes atomic.Bool // the records of volumes arrive apart, too
 
-	configure func(*agent.Config)   // for daemons that start; may be nil
-	beside    func(context.Context) // runs in the daemon that configure has last seen; may be nil
-	onStart   func(*modelUnit)      // runs under mu
-	onSuccess func(*modelUnit)      // like onStart, for the end of a job
+	configure   func(*agent.Config)   // for daemons that start; may be nil
+	beside      func(context.Context) // runs in the daemon that configure has last seen; may be nil
+	onStart     func(*modelUnit)      // runs under mu
+	cannotWrite func(*modelUnit) bool // may be nil
+	onSuccess   func(*modelUnit)      // like onStart, for the end of a job
 
 	mu       sync.Mutex
 	machines map[string]*model    // those with power

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/transition"
@@ -112,6 +113,7 @@ func (w *copyWatch) recordOutage(ctx context.Context, g record.VolumeGroup, o ou
 }
 
 // rescue moves a group whose units fail on a machine that reports the reason, such as a full disk. That loses no write.
+// A full pool is reason enough: a database may answer its health check, and still refuse each write.
 func (w *copyWatch) rescue(ctx context.Context, l *layout.Layout, g record.VolumeGroup) error {
 	w.isPast(time.Now().Add(rescueInterval)) // the cache of the leader has no states
 	w.used[groupTimer{g.Epoch, "request"}] = true
@@ -121,6 +123,7 @@ func (w *copyWatch) rescue(ctx context.Context, l *layout.Layout, g record.Volum
 	if obstacle != nil || !hasCopy || l.Machines[m.To].Conditions.BreaksUnits() {
 		return nil
 	}
+	isFull := l.Machines[g.Machine].Conditions[record.PoolFull] != ""
 	for i, name := range m.Units {
 		states, err := w.reg.States(ctx, name)
 		if err != nil {
@@ -129,7 +132,7 @@ func (w *copyWatch) rescue(ctx context.Context, l *layout.Layout, g record.Volum
 		u := l.Members[name]
 		isDown := func(v record.Verdict) bool { return v.Kind == record.Failing || v.Kind == record.Unhealthy }
 		mayHeal := u != nil && !u.Options.NoHeal && !u.Profile.Job
-		if mayHeal && slices.ContainsFunc(l.Judge(name, states), isDown) {
+		if mayHeal && (isFull || slices.ContainsFunc(l.Judge(name, states), isDown)) {
 			m.Units[i] = m.Units[0]
 			m.Units[0] = name // the failing unit leads the move
 			m.Hash = u.Hash.String()
@@ -154,7 +157,11 @@ func (w *copyWatch) request(ctx context.Context, g record.VolumeGroup, m record.
 // chooseHolders adds holders until enough of them are good. It drops a holder only when enough others are current.
 func (w *copyWatch) chooseHolders(ctx context.Context, cache *recordstore.Cache, l *layout.Layout, g record.VolumeGroup) error {
 	var good, ready, unready, added []string // the ready ones are current, and could start the units
-	want, names := g.Copies-1, cache.Names()
+	want, err := w.wantedHolders(ctx, g)
+	if err != nil {
+		return err
+	}
+	names := cache.Names()
 	for _, h := range g.Holders {
 		_, isUp := cache.Machine(h.Machine)
 		_, isKnown := names[h.Machine]
@@ -196,6 +203,18 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *recordstore.Cache,
 		transition.HoldersChosen(now, g, isSurplus, added)
 		return nil
 	})
+}
+
+// wantedHolders returns the number of machines beside the source that should have the data.
+func (w *copyWatch) wantedHolders(ctx context.Context, g record.VolumeGroup) (int, error) {
+	if !g.Auto {
+		return g.Copies - 1, nil
+	}
+	clusterLevel, err := w.reg.Level(ctx)
+	if err != nil || clusterLevel < level.DefaultCopies {
+		return 0, err
+	}
+	return 1, nil
 }
 
 // countUp counts the holders that are up, and have no error.

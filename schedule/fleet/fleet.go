@@ -127,7 +127,6 @@ type Fleet struct {
 
 	pool          *pool.Pool // nil without Config.Node.Pool, as is keeper
 	keeper        *copies.Keeper
-	poolErr       atomic.Pointer[error]
 	poolIsDeleted atomic.Bool
 
 	relays   relays
@@ -375,6 +374,9 @@ func (f *Fleet) hostConditions(ctx context.Context) record.Conditions {
 		if err := friend.Of(f.podman).PodmanErr(ctx); err != nil {
 			all[record.CannotContain] = err.Error()
 		}
+	}
+	if f.keeper != nil {
+		maps.Copy(all, f.keeper.Conditions())
 	}
 	if f.poolIsDeleted.Load() {
 		all[record.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"

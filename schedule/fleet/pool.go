@@ -5,6 +5,7 @@ package fleet
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"path/filepath"
@@ -25,7 +26,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// growInterval is the time between two looks at the free space of the pool.
+// growInterval is the longest time between two looks at the free space of the pool.
 const growInterval = 5 * time.Second
 
 func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error {
@@ -35,6 +36,7 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 	}
 	f.pool = &pool.Pool{Dir: cfg.Node.Pool.Dir}
 	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Node.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
+	disk.Boot = &transfer.Boot{Pool: f.pool, UnitDir: "/etc/systemd/system", Logger: cfg.Logger}
 	f.keeper = copies.New(copies.Config{
 		Registry: cfg.records(), Machine: cfg.Machine, Runner: f.podman, Disk: disk, Podman: friend.Of(f.podman),
 		Transport: transport, Answers: answers, Interval: cfg.Node.Pool.Interval, Logger: cfg.Logger,
@@ -81,17 +83,23 @@ func answers(ctx context.Context, endpoint string) bool {
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// RunPool keeps the copies and backups of Config.Node.Pool until ctx ends. It resizes the pool at once, and begins all
+// RunPool keeps the copies and backups of Config.Node.Pool until ctx ends. It resizes and repairs the pool at once, and begins all
 // other work when ready returns nil.
 func (f plumbing) RunPool(ctx context.Context, ready func() error) {
 	var growing sync.WaitGroup
 	defer growing.Wait()
 	growing.Go(func() {
-		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
-			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20))) // more would keep the pool from shrinking
+		var logged string
+		for wait.Sleep(ctx, f.pool.NextLook(wait.UntilBeat(growInterval))) == nil {
+			err := f.pool.Grow(ctx, 0)
+			if err != nil && err.Error() != logged && ctx.Err() == nil {
+				f.cfg.Logger.Warn("failed to grow the pool", "err", err)
+			}
+			logged = fmt.Sprint(err)
 			f.poolIsDeleted.Store(f.pool.IsDeleted())
 		}
 	})
+	growing.Go(func() { f.keeper.Watch(ctx) })
 	growing.Go(func() {
 		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
 			err := errors.Join(f.pool.Shrink(ctx, time.Now()), f.pool.RemoveIfIdle(ctx, time.Now()))
@@ -105,14 +113,6 @@ func (f plumbing) RunPool(ctx context.Context, ready func() error) {
 	if wait.Until(ctx, ready) == nil {
 		_ = wait.Until(ctx, func() error { return f.keeper.Run(ctx, store) }) // the agent logs an outage of the store
 	}
-}
-
-// PoolErr returns an error while the pool is nearly full, and cannot grow.
-func (f plumbing) PoolErr() error {
-	if err := f.poolErr.Load(); err != nil {
-		return *err
-	}
-	return nil
 }
 
 // groupOf returns the ID of the group that has a volume of this machine, or "".

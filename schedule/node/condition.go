@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -93,13 +94,14 @@ func (n *Node) judgeDisks() (conditions record.Conditions, warnings []record.Fin
 
 // fillingAdvice says how to free space on a device. It names the pool if the device has its image.
 func fillingAdvice(device uint64) string {
-	size := (&pool.Pool{Dir: poolDir}).ImageSizeOn(device)
-	if size == 0 {
+	if freeInPool(device) == 0 {
 		return "Free some space there. See: df -h, df -i, and podman system df"
 	}
-	return fmt.Sprintf("Free some space there. The pool takes %d MiB, and shrinks a few minutes after you delete files in its "+
-		"volumes, or kept data. See: fleetctl volume list, df -h, df -i, and podman system df", size>>20)
+	return "Free some space there, also in the volumes and the kept data of the pool. See: fleetctl volume list, df -h, df -i, and podman system df"
 }
+
+// freeInPool returns the free space of a device that the image of the pool holds.
+func freeInPool(device uint64) uint64 { return uint64((&pool.Pool{Dir: poolDir}).FreeOn(device)) }
 
 // conditions is nodeparts.Config.Conditions.
 func (n *Node) conditions(context.Context) record.Conditions {
@@ -107,5 +109,20 @@ func (n *Node) conditions(context.Context) record.Conditions {
 	if reason := n.router.Trouble(); reason != "" {
 		all[record.CannotServe] = reason
 	}
+	if n.cfg.ownsHost() && isServiceDisabled(os.DirFS("/etc/systemd/system")) {
+		all[record.BootDisabled] = "strake.service is disabled"
+	}
 	return all
+}
+
+// isServiceDisabled looks at the folder with the units of the administrator. Package install writes the service there.
+func isServiceDisabled(units fs.FS) bool {
+	if _, err := fs.Lstat(units, "strake.service"); err != nil {
+		return false
+	}
+	if _, err := fs.Lstat(units, "multi-user.target.wants/strake.service"); err == nil { // the usual case reads no folder
+		return false
+	}
+	links, _ := fs.Glob(units, "*/strake.service") // the pattern is valid
+	return len(links) == 0
 }

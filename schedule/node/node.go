@@ -101,7 +101,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.disks = disk.Watcher{Patience: election.Scale(n.cfg.ElectionTimeout, 10*time.Second), Sys: "/sys", Proc: "/proc"}
+	n.disks = disk.Watcher{Patience: election.Scale(n.cfg.ElectionTimeout, 10*time.Second), Sys: "/sys", Proc: "/proc", Lent: freeInPool}
 	n.events = recorder.New(n.registry, n.cfg.Logger)
 	n.alerts, n.router = n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.

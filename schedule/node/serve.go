@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -122,10 +121,6 @@ func (n *Node) ownWarnings() []record.Finding {
 		w.Text = "on " + name + ", " + w.Text
 		w.Problem = false // the lost quorum is the problem
 		all = append(all, w)
-	}
-	if err := friend.Of(n.units).PoolErr(); err != nil {
-		text := "on " + name + ", " + err.Error()
-		all = append(all, diagnosis.MachineWarning(code.PoolFull, name, text, "Free some space on its disk, or delete files in its volumes, or kept data. See: fleetctl volume list"))
 	}
 	return all
 }

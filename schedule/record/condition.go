@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -17,13 +18,18 @@ const (
 	CannotContain    Condition = "cannot run containers"
 	CannotServe      Condition = "cannot serve" // its floating addresses go to a machine that can
 	KeepsGettingLost Condition = "keeps getting lost"
+	PoolFull         Condition = "has a full pool"
+	PoolBroken       Condition = "has a broken pool"
+	BootDisabled     Condition = "would start no unit after a reboot"
 )
 
 // Conditions has the reason for each condition of a machine.
 type Conditions map[Condition]string
 
 // BreaksUnits reports whether a condition explains why units fail on the machine.
-func (c Conditions) BreaksUnits() bool { return c[CannotWrite] != "" || c[CannotContain] != "" }
+func (c Conditions) BreaksUnits() bool {
+	return cmp.Or(c[CannotWrite], c[CannotContain], c[PoolFull], c[PoolBroken]) != ""
+}
 
 // describe returns the code and the next step for a condition.
 func (c Condition) describe() (_ FindingCode, advice string) {
@@ -34,6 +40,13 @@ func (c Condition) describe() (_ FindingCode, advice string) {
 		return code.CannotContain, "On that machine, see: podman ps, df -h, and journalctl -k"
 	case CannotServe:
 		return code.CannotServe, "If it reaches no server, the machine of that server is down, or the network between them fails. On the machine that cannot serve, see: journalctl -u strake -u ingress"
+	case PoolFull:
+		return code.PoolFull, "Free some space on that disk, or move a volume away. To give up a snapshot: fleetctl volume forget --kept NAME\n  See: fleetctl volume list"
+	case PoolBroken:
+		return code.PoolBroken, "Strake stops its units, and mounts it again when the disk takes writes. If that does not happen, reboot the machine: " +
+			"that loses nothing. For the cause, see on that machine: journalctl -k"
+	case BootDisabled:
+		return code.BootDisabled, "On that machine, run: systemctl enable strake"
 	case KeepsGettingLost:
 		return code.MachineUnsteady, "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events"
 	}

@@ -57,7 +57,8 @@ type GroupRules struct {
 	// Asker is a unit with Copies=. While it is unloaded or destroyed, the rules stay.
 	Asker string `json:"asker,omitempty"`
 	// Auto is true if no unit has Copies=. Copies is then 1, and the units may have further volumes outside the group.
-	// It is set from cluster level 7 on.
+	// It is set from cluster level 7 on. From level 8 on, such a group has one holder all the same. That default copy
+	// delays no drain and no reboot, and its lack is no problem.
 	Auto bool `json:"auto,omitempty"`
 }
 

@@ -3,6 +3,7 @@ package agentparts
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"time"
@@ -74,6 +75,9 @@ type Copier interface {
 	// nil when all volumes are verified, on disk and in place. It calls report on the caller's goroutine.
 	Copy(ctx context.Context, m record.Move, report func(record.MoveProgress)) error
 }
+
+// ErrPoolBroken is the fault of all live data while its pool awaits a repair. No unit may run on that data.
+var ErrPoolBroken = errors.New("the pool is broken")
 
 // Pool keeps the volumes of the units with Copies= or Pool=auto, see [record.VolumeGroup]. Package fleet has one.
 type Pool interface {

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -24,15 +25,11 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-const (
-	// silenceLimit ends a copy whose source sends nothing.
-	silenceLimit = 5 * time.Minute
-	// quickRound ends the copies before a planned stop.
-	quickRound = 2 * time.Second
-)
+// quickRound ends the copies before a planned stop.
+const quickRound = 2 * time.Second
 
 // get passes the response of another Keeper to a function. The stream ends with the error of that Keeper.
-func (k *Keeper) get(ctx context.Context, machine string, silence time.Duration, query url.Values, read func(*checkedReader) error) error {
+func (k *Keeper) get(ctx context.Context, machine string, limit time.Duration, query url.Values, read func(*checkedReader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // the caller may hold a lock that the fail-over needs
@@ -42,7 +39,7 @@ func (k *Keeper) get(ctx context.Context, machine string, silence time.Duration,
 			}
 		}
 	}()
-	return transfer.Get(ctx, k.Registry, k.Transport, machine, query.Encode(), silence, func(r io.Reader, response *http.Response) error {
+	return transfer.Get(ctx, k.Registry, k.Transport, machine, query.Encode(), limit, func(r io.Reader, response *http.Response) error {
 		checked := &checkedReader{Reader: r, response: response}
 		err := read(checked)
 		if ctx.Err() == nil && checked.failure.Load() != nil { // the cause, not its effect
@@ -102,7 +99,7 @@ func (k *Keeper) fetch(ctx context.Context, machine, name string, isDamaged bool
 			query["have"] = slices.Collect(maps.Keys(all))
 		}
 	})
-	return k.get(ctx, machine, silenceLimit, query, func(r *checkedReader) error {
+	return k.get(ctx, machine, silence.Limit, query, func(r *checkedReader) error {
 		err := k.Disk.Receive(ctx, r, name, report)
 		k.with(id, func(l *local) {
 			switch {
@@ -128,7 +125,7 @@ func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(in
 		}
 		name := g.Latest
 		if err == nil && (fresh || name == "") {
-			name, err = k.ask(ctx, g.Machine, silenceLimit, url.Values{"group": {id}, "take": {"1"}})
+			name, err = k.ask(ctx, g.Machine, silence.Limit, url.Values{"group": {id}, "take": {"1"}})
 		}
 		if err == nil && parse(name).epoch != g.Epoch {
 			err = errMoved
@@ -187,12 +184,20 @@ func (k *Keeper) follow(ctx context.Context, g record.VolumeGroup) error {
 	if h == nil || g.Latest == "" || g.Fault != "" {
 		return nil
 	}
+	if g.Auto && h.Snapshot != "" && k.Disk.Spare() < 0 {
+		return k.giveUpCopy(ctx, g)
+	}
 	if h.Snapshot == g.Latest && !h.Filling && h.Error == "" && h.Lacks.IsZero() {
 		if _, err := k.Disk.Version(h.Snapshot); err == nil { // a pool can fail under idle data, too
 			return nil
 		}
 	}
-	err := k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
+	var err error
+	if g.Auto {
+		err = k.pullIntoSpareRoom(ctx, g)
+	} else {
+		err = k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
+	}
 	if err == nil || ctx.Err() != nil || errors.Is(err, errDamaged) {
 		return err
 	}

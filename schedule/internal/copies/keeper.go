@@ -4,6 +4,8 @@
 //
 //	source.go       takes a snapshot after each change, and judges the holders
 //	holder.go       pulls snapshots
+//	spare.go        keeps a default copy from filling its holder
+//	health.go       reports a full or broken pool, and repairs it
 //	move.go         makes the next epoch of a move
 //	restore.go      reads a backup or kept data, and keeps the old source from writing
 //	lend.go         reads the data of another application for a restore
@@ -21,6 +23,7 @@
 //	expiry.go       deletes these snapshots and the backups by age
 //	size.go         counts the bytes of volumes and snapshots
 //	units.go        brings volumes into the pool, and to their units
+//	place.go        completes the mounts of live data, and deletes the files from before the pool
 //
 // The folder of a group in the pool has these subvolumes. VERSION grows with each change, and TIME is in seconds:
 //
@@ -62,6 +65,11 @@ type Disk interface {
 	Marks
 	Scales
 	Loans
+	Originals
+
+	Health(ctx context.Context) error
+	Repair(ctx context.Context) error
+	Spare() int64
 
 	Path(name string) string
 	List(ctx context.Context) ([]string, error)
@@ -86,6 +94,7 @@ type Disk interface {
 	Release(ctx context.Context, live string, v unit.Volume) error
 	Shows(ctx context.Context, live string, v unit.Volume) error
 	Attach(ctx context.Context, live string, v unit.Volume) error
+	Settle(ctx context.Context, live string, v unit.Volume) (isDone bool, _ error)
 	Detach(ctx context.Context, live string, v unit.Volume) error
 	Drop(ctx context.Context, live string, v unit.Volume) error
 	CopyVolume(ctx context.Context, from, to string, v unit.Volume) error
@@ -126,6 +135,8 @@ type Keeper struct {
 	countTurns chan struct{}
 	// savedImages is nil before the first look into the repository.
 	savedImages atomic.Pointer[imageList]
+	// health is the result of the last look at the pool. Watch sets it.
+	health atomic.Pointer[health]
 
 	mu     sync.Mutex
 	groups map[string]*local           // by ID; guarded by mu
@@ -141,6 +152,7 @@ type local struct {
 	checked  time.Time         // begin of the last look after which Latest had all writes; monotonic
 	failures int               // of copies in a row
 	dropping []unit.Volume     // see dropOthers
+	tooSmall int64             // the spare room that was not enough for a default copy
 }
 
 // New returns a Keeper. It does no I/O.
@@ -208,6 +220,7 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 func (k *Keeper) eachJob(cache *recordstore.Cache, store Store, add func(name string, _ record.VolumeGroup, _ job)) {
 	add("search", record.VolumeGroup{}, k.findStrays)
 	add("cleanup after a restore", record.VolumeGroup{}, k.discards())
+	add("end of the files from before the pool", record.VolumeGroup{}, k.originalsEnd())
 	for _, r := range cache.Removals() {
 		if _, isPending := r.Pending[k.self]; isPending && r.IsReady {
 			add("removal "+r.ID, record.VolumeGroup{}, k.removals(r.ID))
@@ -235,6 +248,7 @@ func (k *Keeper) eachJob(cache *recordstore.Cache, store Store, add func(name st
 			add("snapshot", g, k.snapshots())
 			add("check of the holders", g, k.judgements())
 			add("record of the units", g, k.followUnits)
+			add("mounts", g, k.settlements())
 		}
 		if cache.Repository().IsOn() && g.Epoch != "" && saverOf(cache, g) == k.self {
 			add("backup", g, k.backups())

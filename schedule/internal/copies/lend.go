@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/silence"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -114,7 +115,7 @@ func (l *loan) begin(ctx context.Context, groups record.VolumeGroups, progress f
 		if _, isAsked := l.stamps[p.Machine]; isAsked {
 			continue
 		}
-		stamp, err := l.ask(ctx, p.Machine, silenceLimit, url.Values{"group": {""}, "lend": {l.m.Batch}})
+		stamp, err := l.ask(ctx, p.Machine, silence.Limit, url.Values{"group": {""}, "lend": {l.m.Batch}})
 		if err != nil {
 			return err
 		}
@@ -162,7 +163,7 @@ func (l *loan) borrow(machine, volume string) transfer.Filler {
 	query := url.Values{"group": {""}, "lend": {l.m.Batch}, "volume": {volume}}
 	return func(ctx context.Context, dir string) error {
 		if machine != l.self {
-			return l.get(ctx, machine, silenceLimit, query, func(r *checkedReader) error { return l.Disk.ReceiveVolume(ctx, r, dir, volume) })
+			return l.get(ctx, machine, silence.Limit, query, func(r *checkedReader) error { return l.Disk.ReceiveVolume(ctx, r, dir, volume) })
 		}
 		r, w := io.Pipe()
 		defer r.Close()
@@ -177,7 +178,7 @@ func (l *loan) checkStamps(ctx context.Context) error {
 		if stamp == "" {
 			continue
 		}
-		if _, err := l.ask(ctx, machine, silenceLimit, url.Values{"group": {""}, "lend": {l.m.Batch}, "stamp": {stamp}}); err != nil {
+		if _, err := l.ask(ctx, machine, silence.Limit, url.Values{"group": {""}, "lend": {l.m.Batch}, "stamp": {stamp}}); err != nil {
 			return err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
@@ -29,10 +30,15 @@ var errMoved = errors.New("the data has changed its place")
 // faultError means that no unit can write the live data.
 type faultError struct{ error }
 
+func (e faultError) Unwrap() error { return e.error }
+
 // open returns the version of the live data of a group. The caller holds its lock.
 func (k *Keeper) open(ctx context.Context, g record.VolumeGroup) (version uint64, _ error) {
 	if g.Machine != k.self || g.Epoch == "" {
 		return 0, errMoved
+	}
+	if err := k.checkPool(); err != nil {
+		return 0, faultError{err}
 	}
 	all, err := k.list(ctx, g.ID)
 	if next := nextOf(g.ID, g.Epoch); all[next].name != "" {
@@ -44,8 +50,8 @@ func (k *Keeper) open(ctx context.Context, g record.VolumeGroup) (version uint64
 		return 0, faultError{err}
 	}
 	switch version, err = k.Disk.Version(liveOf(g)); {
-	case errors.Is(err, syscall.EROFS):
-		return 0, faultError{err}
+	case errors.Is(err, syscall.EROFS): // before the next look of Watch
+		return 0, faultError{agentparts.ErrPoolBroken}
 	case err == nil && version < parse(g.Latest).version:
 		return 0, faultError{errors.New("the pool has an old copy of its data")}
 	}

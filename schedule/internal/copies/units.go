@@ -96,7 +96,7 @@ func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want rec
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		return k.Registry.UpdateVolumeGroup(context.WithoutCancel(ctx), want.ID, func(now *record.VolumeGroup) error {
+		err = k.Registry.UpdateVolumeGroup(context.WithoutCancel(ctx), want.ID, func(now *record.VolumeGroup) error {
 			if now.Epoch != g.Epoch {
 				return errMoved
 			}
@@ -104,6 +104,13 @@ func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want rec
 			transition.VolumeJoined(now, want, k.Machine, v)
 			return nil
 		})
+		if err != nil {
+			return err
+		}
+		if err := k.Disk.SetOriginalAside(ctx, v); err != nil { // Attach keeps the files under another name
+			k.Logger.Warn("failed to set the files from before the pool aside", "volume", v.Name, "err", err)
+		}
+		return nil
 	})
 }
 
@@ -154,6 +161,9 @@ func (k *Keeper) Attach(ctx context.Context, live string, v unit.Volume, isAlone
 
 // Shows implements agentparts.Pool.
 func (k *Keeper) Shows(ctx context.Context, live string, v unit.Volume) error {
+	if err := k.checkPool(); err != nil {
+		return err
+	}
 	return k.Disk.Shows(ctx, live, v)
 }
 

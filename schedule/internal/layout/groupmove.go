@@ -94,6 +94,13 @@ func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 		m.Group.Undo = l.planUndo(g, kept.AsUpdate())
 		m.Group.Time = kept.Time
 	}
+	if q.Undo && q.DryRun && m.Group.ID != "" { // the target of a real move reports them
+		for _, v := range m.Volumes {
+			if !slices.ContainsFunc(kept.Volumes, v.Overlaps) {
+				m.Skipped = append(m.Skipped, v.Name)
+			}
+		}
+	}
 	return m, err
 }
 
@@ -262,13 +269,13 @@ func (l *Layout) RankTargets(g record.VolumeGroup) []string {
 }
 
 // CheckHolder returns why the units of a group could not go to a machine now. The flag is true if the rules allow
-// the machine all the same, so that a copy there is of use.
+// the machine all the same, so that a copy there is of use. A default copy may go to each machine with a pool.
 func (l *Layout) CheckHolder(g record.VolumeGroup, machine string) (isAllowed bool, _ error) {
 	m, err := l.gatherGroup(g)
 	m.To = machine
 	m = l.AsFiles(m)
-	isAllowed = l.Machines[machine].Facts[label.PoolFact] != "" &&
-		!slices.ContainsFunc(m.Units, func(name string) bool { return l.Members[name] != nil && !l.allowed(l.Members[name])[machine] })
+	isBarred := func(name string) bool { return l.Members[name] != nil && !l.allowed(l.Members[name])[machine] }
+	isAllowed = l.Machines[machine].Facts[label.PoolFact] != "" && (g.Auto || !slices.ContainsFunc(m.Units, isBarred))
 	return isAllowed, cmp.Or(err, l.CheckVolumeMove(m), l.checkOwnerIDs(m), l.checkRoom(m))
 }
 

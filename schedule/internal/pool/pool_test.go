@@ -11,8 +11,10 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -21,6 +23,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/mounttest"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 )
@@ -53,6 +56,7 @@ func sh(t *testing.T, dir, script string) string {
 // These scripts put a file system on the image "disk". The pool is host/pool.
 const (
 	onExt4      = "mkfs.ext4 -q -m 0 -N 64 -O ^has_journal,^resize_inode disk; mount -o loop,noinit_itable disk host"
+	onXFS       = "mkfs.xfs -q disk; mount -o loop disk host"
 	onOwnDisk   = "mkfs.btrfs -q disk; mount -t tmpfs none host; mkdir host/pool; mount -o loop disk host/pool"
 	onBtrfs     = "mkfs.btrfs -q disk; mount -o loop disk host"
 	onSubvolume = onBtrfs + "; btrfs subvolume create host/@; umount host; mount -o loop,subvol=@ disk host"
@@ -348,6 +352,46 @@ func TestAnImageGrowsAndHasNoHoles(t *testing.T) {
 	}
 }
 
+func TestAQuickWriterSeesHalfOfTheDiskAndCanUseAllOfIt(t *testing.T) {
+	for name, layout := range map[string]string{"ext4": onExt4, "XFS": onXFS, "btrfs": onBtrfs} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := exec.LookPath("mkfs.xfs"); err != nil && layout == onXFS {
+				t.Skip("needs xfsprogs")
+			}
+			m := newMachine(t, layout)
+			host := filepath.Dir(m.Dir)
+			disk := free(t, host)
+			ok(t, m.Create(t.Context(), "g/live"))
+			if inside, outside := free(t, m.Dir), free(t, host); min(inside, outside) < disk*45/100 {
+				t.Errorf("got %d MiB free inside and %d outside, want half of %d in both", inside>>20, outside>>20, disk>>20)
+			}
+			ctx, stop := context.WithCancel(t.Context())
+			var growing sync.WaitGroup
+			defer growing.Wait()
+			defer stop()
+			growing.Go(func() {
+				for wait.Sleep(ctx, m.NextLook(5*time.Second)) == nil {
+					_ = m.Grow(ctx, 0) // it fails in the end
+				}
+			})
+			file, err := os.Create(m.Path("g/live/file"))
+			ok(t, err)
+			defer file.Close()
+			const piece = 100 << 20 // ten of them are 1 GB a second
+			var written int64
+			for ; unix.Fallocate(int(file.Fd()), 0, written, piece) == nil; written += piece {
+				time.Sleep(100 * time.Millisecond)
+			}
+			if written < disk-1500<<20 {
+				t.Errorf("the writer has failed after %d of %d MiB", written>>20, disk>>20)
+			}
+			if left := free(t, host); left < 900<<20 && layout != onBtrfs {
+				t.Errorf("the store and Podman have %d MiB, want a GiB", left>>20)
+			}
+		})
+	}
+}
+
 func TestAFullHostGetsNoPoolButKeepsOneWorking(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, onExt4)
@@ -362,7 +406,7 @@ func TestAFullHostGetsNoPoolButKeepsOneWorking(t *testing.T) {
 	sh(t, host, "! fallocate -l 16G filler; ! cat /dev/zero >rest")
 	m.change("dd if=/dev/zero of=file bs=1M count=16 conv=fsync")
 	ok(t, m.Grow(t.Context(), 0), m.Clone(t.Context(), "g/live", "g/1", true))
-	wantError(t, m.Grow(t.Context(), 3<<30), "cannot grow")
+	wantError(t, m.Grow(t.Context(), 9<<30), "cannot grow")
 	m.version("g/live")
 }
 

@@ -18,15 +18,13 @@ import (
 
 const (
 	// surplusDelay is the time for which an image must be too large before it shrinks.
-	surplusDelay = 2 * time.Minute
+	surplusDelay = 30 * time.Second
 	// shrinkPause is the time without a shrink after a failed one, and after Grow has made room for new data.
 	shrinkPause = 10 * time.Minute
-	// maxStep is the largest step of a shrink. It is the size of a chunk, which btrfs relocates as a whole.
-	maxStep = 1 << 30
+	// chunkSize is what btrfs relocates as a whole. A step of a shrink takes one chunk, or an eighth of the free space.
+	chunkSize = 1 << 30
 	// metadataRoom stays outside all chunks. Without it, btrfs can run out of metadata although it has free space.
 	metadataRoom = 512 << 20
-	// minFreeInStep is the free space below which Grow interrupts a step. A relocation itself takes up to one chunk.
-	minFreeInStep = headroom / 2
 	// interruptLimit is the time in which the kernel ends an interrupted relocation.
 	interruptLimit = 15 * time.Second
 )
@@ -54,18 +52,6 @@ type shrinker struct {
 	ended     chan struct{}           // closed at the end of that step
 }
 
-// usage describes the file system of an image, in bytes.
-type usage struct {
-	size, free  int64
-	unallocated int64 // the part of free that belongs to no chunk
-}
-
-// wanted returns the free space below which the image grows.
-func (u usage) wanted() int64 { return max(headroom, (u.size-u.free)/4) }
-
-// aim returns the free space that the image has after it grows or shrinks.
-func (u usage) aim() int64 { return u.wanted() * 5 / 4 }
-
 // step is one step of a shrink. The zero value does nothing.
 type step struct {
 	pack bool
@@ -75,7 +61,7 @@ type step struct {
 // next returns the state after a look at the pool, and the step that is due. It does no I/O.
 func (s shrinker) next(u usage, now time.Time) (shrinker, step) {
 	surplus := u.free - u.aim()
-	isTooLarge := u.free > u.wanted()*3/2
+	isTooLarge := surplus > max(u.aim()/5, minStep)
 	if s.hasBegun {
 		isTooLarge = surplus >= minStep
 	}
@@ -96,7 +82,7 @@ func (s shrinker) next(u usage, now time.Time) (shrinker, step) {
 		return s, step{}
 	}
 	s.hasBegun = true
-	cut := min(surplus, maxStep, u.unallocated-metadataRoom)
+	cut := min(surplus, max(chunkSize, u.free/8), u.unallocated-metadataRoom)
 	if cut < minStep {
 		return s, step{pack: true}
 	}
@@ -239,7 +225,7 @@ func (p *Pool) runStep(ctx context.Context, s step) error {
 	resize := []string{"btrfs", "filesystem", "resize", strconv.FormatInt(s.size, 10), p.Dir}
 	if err := relocate(ctx, resize...); err != nil {
 		// The usual cause is ENOSPC: no gap is large enough for the chunks at the end. The program has no exit code for it.
-		_ = p.pack(ctx, metadataRoom+2*maxStep) // less room may be enough, and the second resize tells
+		_ = p.pack(ctx, metadataRoom+2*chunkSize) // less room may be enough, and the second resize tells
 		if err := relocate(ctx, resize...); err != nil {
 			return err
 		}
@@ -335,7 +321,7 @@ func (p *Pool) usage() (usage, error) {
 	if size != total {
 		return usage{}, fmt.Errorf("the file system has %d bytes, but its first device has %d", size, total)
 	}
-	return usage{size: size, free: free, unallocated: total - allocated}, nil
+	return usage{size: size, free: free, outside: p.hostRoom(), unallocated: total - allocated}, nil
 }
 
 // kernelRelease returns the output of uname -r.

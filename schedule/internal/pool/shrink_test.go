@@ -26,13 +26,22 @@ func (m machine) shrink(ctx context.Context) error {
 func (m machine) imageSize() int64 { return stat(m.t, m.Dir+".img").Size }
 
 // newEmptiedPool returns a pool that has held some GiB in files of 64 MiB. The files that match a pattern are deleted.
-// A small file with real data follows each large one.
+// A small file with real data follows each large one. Other programs have then taken the room on its disk.
 func newEmptiedPool(t *testing.T, gib int, deleted string) machine {
 	m := newSource(t, onExt4)
 	ok(t, m.Grow(t.Context(), int64(gib)<<30))
 	m.change(fmt.Sprintf(`for i in $(seq %d); do fallocate -l 64M large$i; head -c 100000 /dev/urandom >small$i; sync small$i; done
 		rm %s; sync -f .`, gib*16, deleted))
+	fill(t, filepath.Dir(m.Dir), 1<<30)
 	return m
+}
+
+// wantShare requires that the pool has about half of the room.
+func (m machine) wantShare() {
+	m.t.Helper()
+	if got, want := free(m.t, m.Dir), m.Room()/2; got < want*9/10 || got > want*11/10 {
+		m.t.Errorf("got %d MiB free, want about %d", got>>20, want>>20)
+	}
 }
 
 // wantIntact mounts the image again, and checks all of it.
@@ -70,16 +79,14 @@ func TestAnEmptiedImageGivesItsSpaceBack(t *testing.T) {
 	ok(t, m.shrink(ctx))
 	small := m.imageSize()
 	t.Logf("the image went from %d to %d MB in %v", large/1e6, small/1e6, time.Since(begin))
-	if small >= 4e9 || free(t, m.Dir) < 2<<30 {
-		t.Errorf("got %d bytes with %d free, want under 4 GB with 2 GiB free", small, free(t, m.Dir))
-	}
+	m.wantShare()
 	if got := free(t, filepath.Dir(m.Dir)) - hostFree; got < large-small {
 		t.Errorf("the host has got %d bytes back, want %d", got, large-small)
 	}
 	if got := m.version("g/live"); got != version {
 		t.Errorf("got version %d, want %d", got, version)
 	}
-	ok(t, m.Grow(ctx, 256<<20), m.shrink(ctx))
+	ok(t, m.Grow(ctx, 0), m.shrink(ctx))
 	if got := m.imageSize(); got != small {
 		t.Errorf("an idle image went from %d to %d bytes", small, got)
 	}
@@ -98,9 +105,7 @@ func TestAnImageWithSparseChunksShrinks(t *testing.T) {
 	m := newEmptiedPool(t, 10, "large*[1-9]")
 	sum := m.smallFiles()
 	ok(t, m.shrink(t.Context()))
-	if got := free(t, m.Dir); got < 2<<30 || got > 3<<30 {
-		t.Errorf("got %d free bytes, want 2 to 3 GiB", got)
-	}
+	m.wantShare()
 	m.wantIntact(sum)
 }
 
@@ -183,9 +188,7 @@ func TestTheImageKeepsAllThatItsFileSystemHas(t *testing.T) {
 	m.wantIntact(sum)
 	next := m.restarted()
 	ok(t, next.Grow(ctx, 0), next.shrink(ctx))
-	if got := m.imageSize(); got >= 4e9 {
-		t.Errorf("got %d bytes, want under 4 GB", got)
-	}
+	m.wantShare()
 	m.wantIntact(sum)
 }
 
@@ -235,7 +238,8 @@ func TestGrowInterruptsARealRelocation(t *testing.T) {
 	t.Parallel()
 	m, ctx := newSource(t, onExt4), t.Context()
 	ok(t, m.Grow(ctx, 6<<30))
-	m.change("fallocate -l 7G large; head -c 400M /dev/zero >small; sync -f .; rm large; sync -f .")
+	m.change("fallocate -l 9G large; head -c 400M /dev/zero >small; sync -f .; rm large; sync -f .")
+	fill(t, filepath.Dir(m.Dir), 1<<30)
 	sum := m.smallFiles()
 	// The kernel counts the bytes of the chunk that it moves as reserved before it writes them.
 	uuid := sh(t, m.Dir, "blkid --probe --output value --match-tag UUID ../pool.img")

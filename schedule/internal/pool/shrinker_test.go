@@ -12,7 +12,7 @@ func TestTheNextStepOfAShrink(t *testing.T) {
 	now := time.Now()
 	due := now.Add(-surplusDelay)
 	empty := usage{size: 12 * gib, free: 12 * gib, unallocated: 11 * gib}
-	atLimit := usage{size: 4 * gib, free: 3 * gib, unallocated: 2 * gib}
+	atLimit := usage{size: 8 * gib, free: 6 * gib, outside: 5 * gib, unallocated: 2 * gib}
 	for name, c := range map[string]struct {
 		state     shrinker
 		usage     usage
@@ -25,20 +25,20 @@ func TestTheNextStepOfAShrink(t *testing.T) {
 		"a young surplus waits": {
 			state: shrinker{surplusSince: due.Add(time.Second)}, usage: empty, wantSince: due.Add(time.Second),
 		},
-		"an old surplus goes one chunk at a time": {
-			state: shrinker{surplusSince: due}, usage: empty, want: step{size: 11 * gib}, wantSince: due,
+		"an old surplus goes in steps": {
+			state: shrinker{surplusSince: due}, usage: empty, want: step{size: 10*gib + 512*mib}, wantSince: due,
 		},
-		"1.5 times the headroom is no surplus": {
+		"a little more than half of the room is no surplus": {
 			state: shrinker{surplusSince: due}, usage: atLimit,
 		},
-		"a shrink goes on to 1.25 times the headroom": {
-			state: shrinker{surplusSince: due, hasBegun: true}, usage: atLimit, want: step{size: 3584 * mib}, wantSince: due,
+		"a shrink goes on to half of the room": {
+			state: shrinker{surplusSince: due, hasBegun: true}, usage: atLimit, want: step{size: 7*gib + 512*mib}, wantSince: due,
 		},
 		"a shrink ends near its aim": {
-			state: shrinker{surplusSince: due, hasBegun: true}, usage: usage{size: 4 * gib, free: 2600 * mib, unallocated: 2 * gib},
+			state: shrinker{surplusSince: due, hasBegun: true}, usage: usage{size: 8 * gib, free: 5*gib + 40*mib, outside: 5 * gib, unallocated: 2 * gib},
 		},
-		"the headroom of much data is a quarter": {
-			state: shrinker{surplusSince: due}, usage: usage{size: 110 * gib, free: 30 * gib, unallocated: 20 * gib},
+		"the last room stays inside": {
+			state: shrinker{surplusSince: due}, usage: usage{size: 110 * gib, free: 2 * gib, unallocated: gib},
 		},
 		"a guard delays the step but keeps the time": {
 			state: shrinker{surplusSince: due, guards: 1}, usage: empty, wantSince: due,

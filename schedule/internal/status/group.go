@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/wording"
@@ -49,8 +50,11 @@ func keptNotice(l *layout.Layout, k record.KeptData) record.Finding {
 		n.Problem = true
 		n.Text = fmt.Sprintf("volume %s has failed over at %s: it lacks what was written on %s after %s", volume, wording.Time(k.Time), host, wording.Time(k.LostAfter))
 	}
-	if k.Snapshot == "" || l.CheckUp(k.Machine) != nil {
+	switch {
+	case !l.IsUp(k.Machine):
 		n.Advice = fmt.Sprintf("If %s returns with its disk, it keeps these writes. To give them up: fleetctl volume forget --kept %s", host, k.Name)
+	case k.Snapshot == "":
+		n.Advice = fmt.Sprintf("%s is up, but has not found these writes in its pool. To give them up: fleetctl volume forget --kept %s", host, k.Name)
 	}
 	if k.IsMissing {
 		n.Advice = fmt.Sprintf("The pool of %s has lost this data. To give it up: fleetctl volume forget --kept %s", host, k.Name)
@@ -70,7 +74,12 @@ func unreachableNotice(l *layout.Layout, g record.VolumeGroup) record.Finding {
 	comesByItself := obstacle == nil && g.Failover > 0 && g.Holder(failover.To).IsCurrent()
 	if !comesByItself || lastTry.Message != "" {
 		n.Text = g.Subject() + " " + cause
-		n.Advice = cmp.Or(adviceDuringRecovery(l, n.Subject), recoveryAdvice(l, g, obstacle, lastTry))
+		advice := recoveryAdvice(l, g, obstacle, lastTry)
+		if g.Fault == agentparts.ErrPoolBroken.Error() && l.IsUp(g.Machine) {
+			const first = "Wait until Strake has mounted the pool again, or reboot %s. Both lose nothing.\n  Only if its disk is dead: %s"
+			advice = fmt.Sprintf(first, l.MachineName(g.Machine), advice)
+		}
+		n.Advice = cmp.Or(adviceDuringRecovery(l, n.Subject), advice)
 		return n
 	}
 	when := fmt.Sprint("within ", g.Failover)
@@ -108,6 +117,9 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Finding) 
 			Advice:  "Mend this on " + source,
 			Problem: true,
 		}}
+	}
+	if g.Auto {
+		return defaultCopyNotices(l, g)
 	}
 	current, why, isLasting := 0, "", false
 	for _, h := range g.Holders {
@@ -157,6 +169,27 @@ func copyNotices(l *layout.Layout, g record.VolumeGroup) (all []record.Finding) 
 		}
 	}
 	return all
+}
+
+// defaultCopyNotices returns a warning if the default copy of a group fails.
+func defaultCopyNotices(l *layout.Layout, g record.VolumeGroup) []record.Finding {
+	var reason string
+	for _, h := range g.Holders {
+		isLate := h.Behind && !h.Filling
+		if h.Error == "" && !isLate || h.IsCurrent() || !l.IsUp(h.Machine) { // a machine that is down has its own finding
+			return nil
+		}
+		reason = cmp.Or(reason, "on "+l.MachineName(h.Machine)+": "+cmp.Or(h.Error, "the copying is too slow"))
+	}
+	if reason == "" {
+		return nil
+	}
+	return []record.Finding{{
+		Code:    code.CopiesMissing,
+		Subject: g.Volumes[0].Name,
+		Text:    g.Subject() + " has no current copy: " + reason,
+		Advice:  "Mend this, or add a machine. If the volume needs no copy, set Copies=1 for its unit",
+	}}
 }
 
 // recoveryAdvice returns the next step for a group whose source is lost. It leads to the newest point. The obstacle

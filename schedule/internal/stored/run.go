@@ -103,7 +103,7 @@ func (f DataFault) Advice() string {
 	switch f.Code {
 	case code.DataUnreadable:
 		return "Check the disk and Podman on that machine."
-	case code.DataNotInPool:
+	case code.DataNotInPool, code.DataUnwritable:
 		return "See the problem of its volume in: strake status"
 	case code.DataMoved:
 		return fmt.Sprintf("To use the data on %s, run: %s %s\n  Only if that is lost, go on with the old copy: %[2]s", f.MovedTo, accept, wording.ShellWord(f.MovedTo))

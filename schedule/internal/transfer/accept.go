@@ -3,6 +3,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +17,13 @@ import (
 const (
 	// maxAutoSize bounds the time for which Pool=auto stops a unit.
 	maxAutoSize = 10 << 30
-	// minAutoRoom is the first size of the image, and what the disk should keep beside it.
+	// minAutoRoom is the room that the pool and its disk should keep.
 	minAutoRoom = 4 << 30
 )
 
 // Accept is MakeRoom for volumes that could also stay in place. It refuses them if the pool would serve them worse.
 func (p Pooled) Accept(ctx context.Context, volumes []unit.Volume) error {
-	if err := p.Check(); err != nil {
+	if err := cmp.Or(p.Check(), p.CheckSpace()); err != nil {
 		return err
 	}
 	var size, ownRoom int64

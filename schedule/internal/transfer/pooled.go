@@ -31,15 +31,15 @@ import (
 //	SUBVOLUME/FOLDER/_data         the files of a volume; see Folder
 //	SUBVOLUME/FOLDER/volume.json   see manifest
 //
-// For a volume of Podman, the folder above its files is a link to FOLDER. With a mount, "podman volume prune" would
-// delete the data. With a link to _data, Podman would give the link to the container's user, and not the folder.
-// Each other place is a bind mount, because StateDirectory= and the options :U and :Z follow no link.
+// See place.go for the mounts.
 type Pooled struct {
 	*pool.Pool
 	// ViewDir is a folder for Present.
 	ViewDir string
-	Copier  *Copier
-	Runner  interface {
+	// Boot repeats the mounts after a boot. It may be nil.
+	Boot   *Boot
+	Copier *Copier
+	Runner interface {
 		VolumePath(context.Context, unit.Volume) (string, error)
 		ShipFolder(unit.Unit, unit.Volume) error
 		RemoveVolume(context.Context, unit.Volume) error
@@ -118,65 +118,6 @@ func (p Pooled) Volumes(name string) (all []unit.Volume, _ error) {
 		all = append(all, m.Volume)
 	}
 	return all, err
-}
-
-// place returns the path at which the units find a volume.
-func (p Pooled) place(ctx context.Context, m manifest) (string, error) {
-	path, err := p.Runner.VolumePath(ctx, m.Volume)
-	if m.Private {
-		path = privateDir + strings.TrimPrefix(path, "/var/lib/")
-	}
-	if real, missing := filepath.EvalSymlinks(path); missing == nil && !isPodmans(m.Volume) {
-		path = real
-	}
-	return path, err
-}
-
-func isSame(a, b string) bool {
-	x, errA := os.Stat(a)
-	y, errB := os.Stat(b)
-	return errA == nil && errB == nil && os.SameFile(x, y)
-}
-
-// mountsAt returns the mount points at or below a path that show no volume of a pool, and whether the path shows one.
-func mountsAt(path string) (foreign []string, isOurs bool) {
-	table, _ := os.ReadFile("/proc/self/mountinfo") // without it, a rename fails later
-	for line := range strings.Lines(string(table)) {
-		fields := strings.Fields(line)
-		switch point := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]); {
-		case !strings.HasPrefix(point+"/", strings.TrimSuffix(path, "/")+"/"):
-		case ourMount.MatchString(fields[3]):
-			isOurs = isOurs || point == path
-		default:
-			foreign = append(foreign, point)
-		}
-	}
-	return foreign, isOurs
-}
-
-var ourMount = regexp.MustCompile(`/live-\w+/[^/]+/` + dataName)
-
-// isAttached reports whether a place shows any subvolume.
-func (p Pooled) isAttached(v unit.Volume, place string) bool {
-	if isPodmans(v) {
-		target, _ := os.Readlink(filepath.Dir(place))
-		return strings.HasPrefix(target, p.Dir+"/")
-	}
-	_, isOurs := mountsAt(place)
-	return isOurs
-}
-
-var systemFolder = regexp.MustCompile(`^/(etc|usr|var|var/(lib|log|cache)|var/lib/(strake|fleet|containers)|home|root|boot)?$`)
-
-// checkPlace fails if the files at a place cannot make way.
-func checkPlace(place string) error {
-	switch foreign, _ := mountsAt(place); {
-	case systemFolder.MatchString(place):
-		return fmt.Errorf("%s belongs to the system: mount it with :ro, or name a folder in it", place)
-	case foreign != nil:
-		return fmt.Errorf("%s is a mount point: mount it with :ro, or name a folder on that disk", foreign[0])
-	}
-	return nil
 }
 
 // Expect fails if this machine could not show the volume of another one, because it has other data in that place.
@@ -299,102 +240,6 @@ func (p Pooled) Extract(ctx context.Context, name, dir string, report func(bytes
 		err = errors.Join(err, copyOut(ctx, data, filepath.Join(dir, folder.Name()), func(n int64) { done += n / 2; report(done) }))
 	}
 	return err
-}
-
-// Shows returns nil if the place of a volume shows the live data.
-func (p Pooled) Shows(ctx context.Context, live string, v unit.Volume) error {
-	m, err := p.find(live, v.Name)
-	if err != nil {
-		return err
-	}
-	place, err := p.place(ctx, m)
-	if err == nil && !isSame(place, p.data(live, m.Volume)) {
-		err = fmt.Errorf("%s has other files, or none", place)
-	}
-	return err
-}
-
-// Attach shows the live data at the place of a volume. Other files there become PATH.kept-1 and so on.
-func (p Pooled) Attach(ctx context.Context, live string, v unit.Volume) error {
-	m, err := p.find(live, v.Name)
-	if err != nil || p.Shows(ctx, live, v) == nil {
-		return err
-	}
-	v = m.Volume
-	place, errPlace := p.place(ctx, m)
-	data, err := os.Lstat(p.data(live, v))
-	if err = cmp.Or(err, errPlace); err == nil {
-		err = cmp.Or(p.detach(v, place), checkPlace(place))
-	}
-	// Podman sets the owner of a volume when it defines it. That must come before the link.
-	if err == nil && m.Settings != nil && (m.Live != live || isPodmans(v)) {
-		err = p.Copier.define(ctx, incoming{Volume: v, summary: summary{Settings: m.Settings}})
-	}
-	if err == nil && m.Private {
-		err = makeWayForPrivate(v)
-	}
-	if isPodmans(v) {
-		_ = unix.Rmdir(place) // succeeds only if it is empty
-		place, m.Parents = filepath.Dir(place), nil
-	}
-	if err == nil {
-		err = makeParents(filepath.Dir(place), m.Parents)
-	}
-	if err == nil {
-		_, err = setAside(place)
-	}
-	switch {
-	case err != nil:
-		return err
-	case isPodmans(v):
-		return os.Symlink(p.folder(live, v), place)
-	case data.IsDir():
-		err = os.Mkdir(place, 0o700)
-	default:
-		err = os.WriteFile(place, nil, 0o600)
-	}
-	if err == nil {
-		err = os.NewSyscallError("mount "+place, unix.Mount(p.data(live, v), place, "", unix.MS_BIND, ""))
-	}
-	return err
-}
-
-// makeWayForPrivate prepares the place of a volume below privateDir. A move leaves a real folder where systemd wants its
-// link, and systemd would fail to rename that folder.
-func makeWayForPrivate(v unit.Volume) error {
-	if info, err := os.Lstat(v.Name); err == nil && info.IsDir() {
-		if _, err := setAside(v.Name); err != nil {
-			return err
-		}
-	}
-	return os.MkdirAll(privateDir, 0o700)
-}
-
-// detach empties a place that shows any subvolume.
-func (p Pooled) detach(v unit.Volume, place string) error {
-	switch {
-	case !p.isAttached(v, place):
-		return nil
-	case isPodmans(v):
-		return errors.Join(os.Remove(filepath.Dir(place)), os.Mkdir(filepath.Dir(place), 0o700), os.Mkdir(place, 0o755))
-	}
-	if err := unix.Unmount(place, unix.MNT_DETACH); err != nil {
-		return os.NewSyscallError("unmount "+place, err)
-	}
-	return os.Remove(place)
-}
-
-// Detach empties the place of a volume if it shows this subvolume.
-func (p Pooled) Detach(ctx context.Context, live string, v unit.Volume) error {
-	m, err := p.find(live, v.Name)
-	if err != nil {
-		return err
-	}
-	place, err := p.place(ctx, m)
-	if err != nil || !isSame(place, p.data(live, v)) {
-		return err
-	}
-	return p.detach(v, place)
 }
 
 // Drop deletes a volume from live data.

@@ -76,9 +76,9 @@ func (p Pooled) roots(ctx context.Context, v unit.Volume) ([]string, error) {
 	return []string{path}, nil
 }
 
-var keptSuffix = regexp.MustCompile(`^\.kept-\d+$`)
+var keptSuffix = regexp.MustCompile(`^\.(kept-\d+|before-pool)$`)
 
-// formerPaths returns the results of setAside for a volume.
+// formerPaths returns the results of setAside and SetOriginalAside for a volume.
 func (p Pooled) formerPaths(ctx context.Context, v unit.Volume) (all []string, _ error) {
 	paths, err := p.roots(ctx, v)
 	if err != nil {

@@ -42,6 +42,8 @@ type Watcher struct {
 	Patience time.Duration
 	// Sys and Proc are the mount points of these file systems. Required.
 	Sys, Proc string
+	// Lent returns the free bytes inside an image on a device. State counts them as free. Default: none.
+	Lent func(device uint64) uint64
 
 	mu     sync.Mutex
 	byPath map[string]*watched // guarded by mu, as are the fields of an entry
@@ -126,6 +128,12 @@ func (w *Watcher) look(dir string, q *queue) (s State) {
 		s.Fault = "has no free inode"
 	default:
 		s.Fault = delay
+	}
+	if w.Lent != nil && s.Fault == "" && space.Bsize > 0 {
+		used := space.Blocks - space.Bfree
+		lent := min(w.Lent(s.Device)/uint64(space.Bsize), used)
+		s.Free += lent * uint64(space.Bsize)
+		s.Used = max(percent(used-lent, space.Bavail+lent), percent(space.Files-space.Ffree, space.Ffree))
 	}
 	return s
 }
