@@ -13,11 +13,15 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
+// plainShop has no absolute path, which would stay outside the pool.
+var plainShop = strings.Replace(shopWith(""), "Volume=/srv/wal:/wal\n", "", 1)
+
 // withDefaults runs a test on a cluster that adds the safe defaults, and whose shop has no option.
 func withDefaults(t *testing.T, test func(p *pools)) {
 	simulatePools(t, func(p *pools) {
 		p.guardData()
-		p.open("")
+		p.deploy(plainShop)
+		time.Sleep(80 * time.Second)
 		test(p)
 	})
 }
@@ -53,13 +57,27 @@ func TestADefaultCopyOutlivesItsSourceButNeverTakesOverByItself(t *testing.T) {
 	})
 }
 
+func TestADefaultCopyServesAlsoBesideAVolumeOutsideThePool(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.guardData()
+		p.open("")
+		p.locked(func() { p.isIdle = true })
+		time.Sleep(time.Minute)
+		p.powerOff("m1")
+		p.want(p.problems(), ".*volume /srv/wal is not in one pool .* forget it.* has a copy from .*")
+		p.ok(p.client.ForgetVolume(p.Context(), "/srv/wal", "m1"))
+		p.ok(p.failOver())
+		p.want(len(p.rowsOn("rows", "rows")), fmt.Sprint(len(p.acknowledged("rows"))))
+	})
+}
+
 func TestADefaultCopyNeverFillsItsHolder(t *testing.T) {
 	withDefaults(t, func(p *pools) {
 		first := p.holders()[0]
 		p.locked(func() { p.disks[first].spareRows = 500 })
 		time.Sleep(10 * time.Minute)
-		second := p.holders()[0]
-		p.want(first != second, "true")
+		second := map[string]string{"m2": "m3", "m3": "m2"}[first]
+		p.want(fmt.Sprintf("%v %+v", p.holders(), p.group().Holders), `\[`+second+`\].*`)
 		p.want(p.kinds(), "m1:live m1:snap "+second+":snap")
 
 		p.locked(func() { p.disks[second].spareRows = 500 })
@@ -83,16 +101,35 @@ func TestAFullHolderKeepsTheLastCopyOfALostSource(t *testing.T) {
 	withDefaults(t, func(p *pools) {
 		holder := p.holders()[0]
 		p.setCut("m1", true)
-		p.locked(func() { p.disks[holder].spareRows = 1 })
+		p.locked(func() {
+			p.isIdle = true
+			p.disks[holder].spareRows = 1
+		})
 		time.Sleep(10 * time.Minute)
 		p.ok(p.failOver())
 		p.want(p.group().Machine, holder)
 	})
 }
 
+func TestAFullSourceKeepsNoSnapshotForALostDefaultCopy(t *testing.T) {
+	withDefaults(t, func(p *pools) {
+		p.locked(func() { p.copyTime = time.Hour })
+		time.Sleep(5 * time.Minute)
+		old := p.group().Holders[0].Snapshot
+		hasOld := func() (has bool) {
+			p.locked(func() { has = p.disks["m1"].trees[old] != nil })
+			return has
+		}
+		p.want(hasOld(), "true")
+		p.locked(func() { p.disks["m1"].isFull = true })
+		time.Sleep(time.Minute)
+		p.want(hasOld(), "false")
+	})
+}
+
 func TestAFullPoolIsAProblemThatNamesItsSnapshots(t *testing.T) {
 	withDefaults(t, func(p *pools) {
-		p.deploy(shopWith("") + "[Service]\nEnvironment=V=2\n")
+		p.deploy(plainShop + "[Service]\nEnvironment=V=2\n")
 		p.locked(func() { p.disks["m1"].isFull = true })
 		time.Sleep(15 * time.Second)
 		p.want(p.problems(), "m1 has a full pool: .* also for deleted files: the recovery point "+p.group().Kept[0].Name+" of .*")
@@ -125,14 +162,15 @@ func TestTheFilesFromBeforeThePoolGoLikeARecoveryPoint(t *testing.T) {
 		p.open("Copies=1")
 		p.locked(func() {
 			p.isIdle = true
-			p.disks["m1"].originals["rows"] = time.Now().Add(-eightDays) // only a jump of the clocks explains that
+			p.disks["m1"].originals["rows"] = time.Now().Add(-eightDays)
+			p.disks["m1"].originals["/srv/wal"] = time.Now().Add(-6 * 24 * time.Hour)
 		})
 		time.Sleep(2 * time.Hour)
-		p.want(originals(), "3")
+		p.want(originals(), "2")
 		p.locked(func() { p.disks["m1"].isFull = true })
 		time.Sleep(time.Minute)
 		p.want(originals(), "0")
-		p.want(p.dataEvents(), ".*the files that volume rows had before it entered the pool are deleted: the pool is full.*")
+		p.want(p.dataEvents(), ".*the files that volume rows had before it entered the pool are deleted: they are seven days old.*the pool is full.*")
 	})
 }
 
@@ -147,7 +185,7 @@ func TestARollbackTakesBackAllDataOrRefuses(t *testing.T) {
 		}
 		p.deploy(shop(1))
 		p.deploy(shop(2))
-		p.want(p.rollBack(deploy.RollbackOptions{Data: true}), ".*only a part of the data would go back: uploads\\. .*KeepData")
+		p.want(p.rollBack(deploy.RollbackOptions{Data: true}), ".*only a part of the data would go back: uploads\\. .*--keep.*")
 		p.want(p.rollBack(deploy.RollbackOptions{Data: true, KeepData: []string{"rows"}}), ".*rows is no volume of shop without a recovery point.*")
 		_, err := p.client.RollBack(p.Context(), record.Rollback{Application: "shop", Seen: 2, Data: true})
 		p.want(err, ".*only a part of the data would go back.*")

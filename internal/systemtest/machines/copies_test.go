@@ -60,7 +60,7 @@ func TestDataWithCopiesSurvivesItsMachine(t *testing.T) {
 	}
 	want := func(words string) string { return strings.Repeat(words+" ", 3) + "old grown second" }
 	run(t, m, "fleetctl cordon m1 && fleetctl apply /root/shop")
-	s.on("app", "cat /var/lib/app/starts /srv/shop.kept-1/old", "m2 old") // the first start is in the pool
+	s.on("app", "cat /var/lib/app/starts /srv/shop.before-pool/old", "m2 old") // the first start is in the pool
 	add("a")
 	transcript(t, m, `
 $ echo grown >shop/data/seed && echo second >shop/app.conf && fleetctl apply shop

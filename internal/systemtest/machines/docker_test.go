@@ -206,7 +206,7 @@ func TestEmptyComposeVolumesWithCopiesKeepTheirOwners(t *testing.T) {
 	playOn(t, scenario{do: "cp pooled.yaml uploads/compose.override.yaml && up uploads", see: "true"}, hosts[0])
 
 	const (
-		see      = "readlink /var/lib/containers/storage/volumes/uploads_files | grep -c strake-pool; access uploads app /var/www/html; access uploads reader /own"
+		see      = "stat -fc %T /var/lib/containers/storage/volumes/uploads_files/_data | grep -c btrfs; access uploads app /var/www/html; access uploads reader /own"
 		want     = "1 33:33 1777 101:101 755"
 		restarts = "for s in reader web app; do stop uploads $s && start uploads $s || exit; done"
 	)

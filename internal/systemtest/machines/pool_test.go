@@ -3,11 +3,9 @@
 package machines_test
 
 import (
-	"os/exec"
-	"strconv"
-	"strings"
+	"path"
+	"slices"
 	"testing"
-	"time"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
 )
@@ -26,58 +24,114 @@ $ eventually strake status
 $ fleetctl apply wiki`)
 }
 
-// useSmallDisk moves /var/lib to the file /mnt/small/disk.
-const useSmallDisk = `set -e
-mount --mkdir --make-private -o loop,noinit_itable /mnt/small/disk /mnt/disk
-cp -ax /var/lib/. /mnt/disk
-mount --rbind /var/lib/containers /mnt/disk/containers
-mount --rbind /mnt/disk /var/lib`
+// diaryProject has a service that is not root. Its volume has the owner of the folder in the image.
+const diaryProject = `
+services:
+  web:
+    image: localhost/web
+    init: true
+    restart: always
+    user: "70"
+    command: [sh, -c, "echo start >>/rows/starts && exec busybox sleep 1d"]
+    volumes: [rows:/rows]
+    x-fleet: {HealthGrace: 1s}
+volumes: {rows: {driver_opts: {o: "uid=70"}}}
+`
 
-func TestThePoolGivesAFullDiskItsSpaceBack(t *testing.T) {
-	s := bootPools(t, 1, "reboot: {enabled: false}\n", func(c *machinelab.Config) {
-		dir := t.TempDir()
-		c.Devices["/mnt/small"] = dir
-		// The file is sparse, so the files of fallocate cost the host nothing.
-		out, err := exec.CommandContext(t.Context(), "mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init", dir+"/disk", "12G").CombinedOutput()
-		if err != nil {
-			t.Fatalf("mkfs.ext4: %v\n%s", err, out)
-		}
-	})
-	m := s.unpack("copies.txtar")
-	imageSize := func() int64 {
-		size, err := strconv.ParseInt(strings.TrimSpace(run(t, m, "stat -c %s /var/lib/strake-pool.img")), 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return size
-	}
-	run(t, m, useSmallDisk)
-	transcript(t, m, `
-$ ./strake up && echo Copies=1 >>wiki/wiki.container && fleetctl apply wiki && podman exec wiki sh -c 'echo one >/pages/page'
-$ ln -s /var/lib/strake-pool/*/live-*/*pages/_data pages`)
-	for i := range 10 {
-		transcript(t, m, "\n$ eventually fallocate -l 1G pages/large"+strconv.Itoa(i)+" && sync -f pages/")
-	}
-	transcript(t, m, `
-$ eventually fallocate -l 700M pages/large && sync -f pages/
-$ eventually strake status; true
-^Warning: the disk of \S+ on m1 is filling up
-The pool takes \d+ MiB, and shrinks
-^Warning: on m1, the pool \S+ has no room`)
-	large := imageSize()
+const diaryFiles = "/var/lib/containers/storage/volumes/diary_rows/_data"
 
-	run(t, m, "rm /root/pages/large*")
-	deleted := time.Now()
-	for imageSize() >= 4e9 {
-		if time.Since(deleted) > 6*time.Minute {
-			t.Fatalf("got an image of %d bytes, want under 4 GB", imageSize())
-		}
-		time.Sleep(time.Second)
+// openDiary deploys diaryProject without any option for its data.
+func openDiary(t *testing.T, machines int, adjust ...func(*machinelab.Config)) (*site, *machinelab.Machine) {
+	s := bootPools(t, machines, quickCopies, adjust...)
+	for _, m := range s.machines {
+		run(t, m, makeImage)
 	}
-	took := time.Since(deleted)
+	s.form()
+	write(t, s.machines[0], "/root/diary/compose.yaml", diaryProject)
+	run(t, s.machines[0], "cd /root && fleetctl apply diary")
+	m := s.machines[s.indexOf("diary-web")]
+	transcript(t, m, "\n$ stat -fc %T "+diaryFiles+"\n^btrfs$") // so no test fills another disk
+	return s, m
+}
+
+// The files of fallocate cost the host nothing.
+func TestAVolumeFillsTheDiskAndGivesItBack(t *testing.T) {
+	_, m := openDiary(t, 1, func(c *machinelab.Config) { c.Disk = "12G" })
+	const gibibytesFree = "echo $(($(stat -fc '%a*%S' "
 	transcript(t, m, `
-$ eventually ! strake status | grep 'filling up\|no room'
-$ podman exec wiki busybox cat /pages/page
-^one$`)
-	t.Logf("the image went from %d to %d MB, and was under 4 GB after %v", large/1e6, imageSize()/1e6, took.Round(time.Second))
+$ `+gibibytesFree+diaryFiles+`) >> 30)) && `+gibibytesFree+`/var/lib/containers) >> 30))
+\A5\n6$
+$ cd `+diaryFiles+`; i=0; while fallocate -l 100M large$i; do i=$((i+1)); sleep 0.1; done; echo $((i/10)) thousand MiB
+^10 thousand MiB$
+$ eventually ! strake status
+^Problem: m1 has a full pool: its disk has no more room
+$ etcdctl set /store has-room && podman run --rm localhost/web busybox true
+$ rm `+diaryFiles+`/large*
+$ eventually test $(stat -c %s /var/lib/strake-pool.img) -lt 7000000000
+$ eventually strake status
+$ podman exec diary-web-1 busybox cat /rows/starts
+\Astart$`)
+}
+
+func TestAVolumeIsAtItsUsualPathAlsoWithoutStrake(t *testing.T) {
+	s, m := openDiary(t, 1)
+	const starts = "tar -C /var/lib/containers/storage/volumes -c diary_rows | tar -xO diary_rows/_data/starts | wc -l"
+	transcript(t, m, `
+$ `+starts+`
+^1$
+$ eventually grep rbind /var/lib/strake-pool.fstab
+$ fleetctl stop diary-web && { podman volume prune --force; ! podman volume exists diary_rows; }
+$ fleetctl start diary-web
+$ eventually test $(`+starts+`) = 2
+$ systemctl disable strake
+$ eventually ! strake status
+^Problem: m1 would start no unit after a reboot: strake.service is disabled\n.*systemctl enable strake$
+$ sync`)
+	s.powerOff(0)
+	s.powerOn(0)
+	transcript(t, m, `
+$ systemctl start multi-user.target && ! systemctl is-active strake && `+starts+`
+^2$
+$ echo by-hand >>`+diaryFiles+`/starts && systemctl enable --now strake
+$ eventually test $(`+starts+`) = 4
+$ eventually strake status
+$ fleetctl application destroy --yes --data diary
+$ eventually ! ls -d /var/lib/containers/storage/volumes/diary* /var/lib/strake-pool.fstab /etc/systemd/system/strake-pool.service 2>/dev/null | grep .
+$ ! findmnt | grep diary`)
+}
+
+func TestAPoolHealsAfterFailedWritesAndHasACopyByDefault(t *testing.T) {
+	s, m := openDiary(t, 2)
+	transcript(t, m, `
+$ eventually fleetctl volume list --no-legend --fields=copies | grep current
+$ echo before >>`+diaryFiles+`/starts && sync -f `+diaryFiles+` && chattr +i /var/lib/strake-pool.img
+$ ! { echo lost >>`+diaryFiles+`/starts && sync -f `+diaryFiles+`; }
+$ eventually strake status | grep 'has a broken pool'
+$ eventually strake status | grep 'Wait until Strake has mounted the pool again'
+$ chattr -i /var/lib/strake-pool.img
+$ eventually podman exec diary-web-1 busybox cat /rows/starts | xargs | grep -x 'start before start'
+$ eventually strake status
+$ eventually `+allCopied)
+	lost := slices.Index(s.machines, m)
+	transcript(t, s.machines[1-lost], `
+$ cat /var/lib/strake-pool/*/snap-*/diary_rows/_data/starts | tail -3 | xargs
+^start before start$`)
+}
+
+// releaseWithLinks is 0.5.0.
+const releaseWithLinks = "55badb36"
+
+func TestAnUpgradeBringsMountsAndCopiesWithoutARestart(t *testing.T) {
+	s, m := openDiary(t, 2, withRelease(t, releaseWithLinks))
+	const run = "systemctl show -P InvocationID diary-web"
+	transcript(t, m, "\n$ test -L "+path.Dir(diaryFiles)+" && "+run+" >before")
+	transcript(t, s.machines[0], "\n$ new/strake upgrade")
+	transcript(t, m, `
+$ eventually tar -C /var/lib/containers/storage/volumes -c diary_rows | tar -xO diary_rows/_data/starts | grep start
+$ eventually grep rbind /var/lib/strake-pool.fstab
+$ eventually fleetctl volume list --no-legend --fields=copies | grep current
+$ `+run+` | cmp before
+$ podman exec diary-web-1 sh -c 'echo later >>/rows/starts' && fleetctl restart diary-web && xargs <`+diaryFiles+`/starts
+^start later start$
+$ eventually strake status`)
 }

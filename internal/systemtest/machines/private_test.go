@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
+	"github.com/strakeproject/strake/kv"
 )
 
 // innerURLs are the servers of private.txtar.
@@ -106,7 +107,7 @@ func TestOnlyTheClusterReachesPrivatePortsOnRentedServers(t *testing.T) {
 	r.form()
 	transcript(t, m1, `
 $ eventually strake status
-^Cluster level: 7
+^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`
 $ strake https --all-machines && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -keyout - -subj /CN=shop -addext subjectAltName=DNS:`+shopName+` 2>/dev/null | fleetctl secret set tls-`+shopName+`
 $ for i in 1 2 3; do ln -s cache@.container inner/cache@$i.container; done; ln -s web@.container inner/web@1.container
 $ fleetctl apply inner >log 2>&1 && fleetctl apply project >>log 2>&1; result=$?; cat log; ! grep 'public address' log && exit $result
@@ -183,7 +184,7 @@ func TestPortsKeepToThemselvesInAMixedCluster(t *testing.T) {
 	s.form()
 	transcript(t, m1, `
 $ eventually strake status
-^Cluster level: 7
+^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`
 $ fleetctl apply near >log 2>&1; result=$?; cat log; ! grep -i 'public address' log && exit $result
 $ ip address add 10.9.9.1/32 dev eth0 && curl -sSm 3 10.9.9.1:5432
 inner-text`)

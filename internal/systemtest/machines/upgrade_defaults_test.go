@@ -4,10 +4,12 @@ package machines_test
 
 import (
 	"crypto/tls"
+	"fmt"
 	"slices"
 	"testing"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/kv"
 )
 
 func TestARollingUpgradeRestartsNothingAndTheNextApplyBringsTheSafeDefaults(t *testing.T) {
@@ -42,7 +44,7 @@ $ new/strake upgrade --only m1 && fleetctl apply store && fleetctl apply watch &
 ^Cluster level: 6$
 $ new/strake upgrade
 $ eventually strake status
-^Cluster level: 7$
+^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
 ^Warning: the folder /mnt/media \(.*\) is outside its project, and in no backup\n.*Backup=/mnt/media.*NoBackup=/mnt/media
 ^  Code: unit-has-store$
 ^  Code: backup-no-key$

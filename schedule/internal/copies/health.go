@@ -148,7 +148,7 @@ func (k *Keeper) describeSnapshots() string {
 			case h.Snapshot == "":
 			case h.Machine == k.self:
 				names = append(names, "the copy of "+g.Subject())
-			case g.Machine == k.self && h.Behind:
+			case g.Machine == k.self && h.Behind && !g.Auto:
 				names = append(names, fmt.Sprintf("the last one of %s that %s has got", g.Subject(), cache.MachineName(h.Machine)))
 			}
 		}

@@ -198,6 +198,9 @@ func (k *Keeper) follow(ctx context.Context, g record.VolumeGroup) error {
 	} else {
 		err = k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
 	}
+	if errors.Is(err, errNoSpareRoom) && h.Snapshot != "" { // the source would keep that snapshot for ever
+		return k.giveUpCopy(ctx, g)
+	}
 	if err == nil || ctx.Err() != nil || errors.Is(err, errDamaged) {
 		return err
 	}

@@ -45,6 +45,13 @@ func (k *Keeper) pullIntoSpareRoom(ctx context.Context, g record.VolumeGroup) er
 	return err
 }
 
+// startsAnew reports whether the source gives up the snapshot on which a holder builds. A full pool does that for a
+// default copy that is behind.
+func (k *Keeper) startsAnew(g record.VolumeGroup, holder string) bool {
+	h := g.Holder(holder)
+	return g.Auto && g.Machine == k.self && h != nil && h.Behind && k.lastHealth().isFull
+}
+
 // giveUpCopy deletes a default copy. The source must first prove that it has the data.
 func (k *Keeper) giveUpCopy(ctx context.Context, seen record.VolumeGroup) error {
 	if _, err := k.ask(ctx, seen.Machine, silence.Limit, url.Values{"group": {seen.ID}, "take": {"1"}}); err != nil {

@@ -148,7 +148,7 @@ func (s sweep) visit(ctx context.Context, o subvolume) error {
 func (s sweep) evidenceOf(ctx context.Context, o subvolume) evidence {
 	g := s.g
 	isMember := g.Machine == s.self || g.Holder(s.self) != nil
-	isCopy := slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Snapshot == o.name })
+	isCopy := slices.ContainsFunc(g.Holders, func(h record.Holder) bool { return h.Snapshot == o.name && !s.startsAnew(g, h.Machine) })
 	isRecorded := isCopy || o.name == g.Latest
 	removal := s.removalFor(o)
 	return evidence{
@@ -202,8 +202,10 @@ func (s sweep) wasRecorded(o subvolume) bool {
 func (s sweep) isInUse(o subvolume) (isUsed bool) {
 	s.with(s.g.ID, func(l *local) {
 		maps.DeleteFunc(l.sent, func(machine, name string) bool {
-			getsCopies := s.g.Holder(machine) != nil || s.isMoving("")
-			return !getsCopies || parse(name).epoch != s.g.Epoch
+			h := s.g.Holder(machine)
+			hasRefused := h != nil && h.Snapshot == "" && h.Error == errNoSpareRoom.Error()
+			getsCopies := h != nil && !hasRefused || s.isMoving("")
+			return !getsCopies || s.startsAnew(s.g, machine) || parse(name).epoch != s.g.Epoch
 		})
 		isParent := o.kind == "snap" && slices.Contains(slices.Collect(maps.Values(l.sent)), o.name)
 		isUsed = isParent || s.pins[o.name] > 0
