@@ -46,7 +46,11 @@ func openDiary(t *testing.T, machines int, adjust ...func(*machinelab.Config)) (
 	for _, m := range s.machines {
 		run(t, m, makeImage)
 	}
-	s.form()
+	if machines == 1 {
+		run(t, s.machines[0], "cd /root && ./strake up")
+	} else {
+		s.form()
+	}
 	write(t, s.machines[0], "/root/diary/compose.yaml", diaryProject)
 	run(t, s.machines[0], "cd /root && fleetctl apply diary")
 	m := s.machines[s.indexOf("diary-web")]
