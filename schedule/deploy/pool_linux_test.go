@@ -237,10 +237,14 @@ func (d *poolDisk) use(name string, f func(*tree) error) error {
 
 // change is use for a call that reaches the disk below the pool.
 func (d *poolDisk) change(name string, f func(*tree) error) error {
-	for isStalled := true; ; {
-		d.p.locked(func() { isStalled = d.isStalled })
-		if !isStalled || wait.Sleep(d.p.Context(), time.Second) != nil {
+	for {
+		var isStalled, isOff bool
+		d.p.locked(func() { isStalled, isOff = d.isStalled, d.id != "" && d.p.machines[d.id] == nil })
+		if !isStalled {
 			break
+		}
+		if isOff || wait.Sleep(d.p.Context(), time.Second) != nil { // only a power cut ends such a call
+			return syscall.EIO
 		}
 	}
 	return d.use(name, func(t *tree) error {

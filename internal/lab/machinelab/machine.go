@@ -237,6 +237,11 @@ func (m *Machine) PID() (int, error) {
 	return pid, nil
 }
 
+// BelowOverlay returns the path on the host of a file that the running machine has written.
+func (m *Machine) BelowOverlay(path string) string {
+	return filepath.Join(fmt.Sprint("/proc/", m.running.Load().shell.Pid, "/root"), m.dir, "disk/upper", path)
+}
+
 // PidsFile turns off Podman's default limit on processes, because the host may keep the pids controller in cgroup v1.
 // Config.Files can replace it with an empty file. On such a host, a container with a limit then fails to start.
 const PidsFile = "/etc/containers/containers.conf.d/lab.conf"

@@ -3,8 +3,8 @@
 package machines_test
 
 import (
+	"os/exec"
 	"path"
-	"slices"
 	"testing"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
@@ -84,7 +84,7 @@ func TestAVolumeIsAtItsUsualPathAlsoWithoutStrake(t *testing.T) {
 $ `+starts+`
 ^1$
 $ eventually grep rbind /var/lib/strake-pool.fstab
-$ fleetctl stop diary-web && { podman volume prune --force; ! podman volume exists diary_rows; }
+$ fleetctl stop diary-web && { podman system prune --force --volumes; ! podman volume exists diary_rows; }
 $ fleetctl start diary-web
 $ eventually test $(`+starts+`) = 2
 $ systemctl disable strake
@@ -104,20 +104,30 @@ $ eventually ! ls -d /var/lib/containers/storage/volumes/diary* /var/lib/strake-
 $ ! findmnt | grep diary`)
 }
 
+// failWrites lets the disk of a machine refuse the writes of its pool.
+func failWrites(t *testing.T, m *machinelab.Machine) (mend func()) {
+	image := m.BelowOverlay("/var/lib/strake-pool.img")
+	ok(t, exec.CommandContext(t.Context(), "chattr", "+i", image).Run())
+	return func() { ok(t, exec.CommandContext(t.Context(), "chattr", "-i", image).Run()) }
+}
+
 func TestAPoolHealsAfterFailedWritesAndHasACopyByDefault(t *testing.T) {
-	s, m := openDiary(t, 2)
+	s, m := openDiary(t, 3)
 	transcript(t, m, `
 $ eventually fleetctl volume list --no-legend --fields=copies | grep current
-$ echo before >>`+diaryFiles+`/starts && sync -f `+diaryFiles+` && chattr +i /var/lib/strake-pool.img
+$ echo before >>`+diaryFiles+`/starts && sync -f `+diaryFiles)
+	mend := failWrites(t, m)
+	transcript(t, m, `
 $ ! { echo lost >>`+diaryFiles+`/starts && sync -f `+diaryFiles+`; }
 $ eventually strake status | grep 'has a broken pool'
-$ eventually strake status | grep 'Wait until Strake has mounted the pool again'
-$ chattr -i /var/lib/strake-pool.img
+$ eventually strake status | grep 'Wait until Strake has mounted the pool again'`)
+	mend()
+	transcript(t, m, `
 $ eventually podman exec diary-web-1 busybox cat /rows/starts | xargs | grep -x 'start before start'
 $ eventually strake status
 $ eventually `+allCopied)
-	lost := slices.Index(s.machines, m)
-	transcript(t, s.machines[1-lost], `
+	_, holder := s.placesOf(m, "diary_rows")
+	transcript(t, s.machines[holder], `
 $ cat /var/lib/strake-pool/*/snap-*/diary_rows/_data/starts | tail -3 | xargs
 ^start before start$`)
 }
@@ -126,7 +136,7 @@ $ cat /var/lib/strake-pool/*/snap-*/diary_rows/_data/starts | tail -3 | xargs
 const releaseWithLinks = "55badb36"
 
 func TestAnUpgradeBringsMountsAndCopiesWithoutARestart(t *testing.T) {
-	s, m := openDiary(t, 2, withRelease(t, releaseWithLinks))
+	s, m := openDiary(t, 3, withRelease(t, releaseWithLinks))
 	const run = "systemctl show -P InvocationID diary-web"
 	transcript(t, m, "\n$ test -L "+path.Dir(diaryFiles)+" && "+run+" >before")
 	transcript(t, s.machines[0], "\n$ new/strake upgrade")

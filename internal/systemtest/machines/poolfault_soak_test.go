@@ -16,7 +16,9 @@ func TestSoakPostgresOutlastsTheFaultsOfItsPoolWithoutAPerson(t *testing.T) {
 	m := p.machines[source]
 
 	known := len(p.history())
-	run(t, m, "chattr +i /var/lib/strake-pool.img && sleep 10 && chattr -i /var/lib/strake-pool.img")
+	mend := failWrites(t, m)
+	time.Sleep(10 * time.Second)
+	mend()
 	if got := p.awaitCommit().machine; got != source {
 		t.Errorf("after failed writes: got a commit on m%d, want it on m%d", got+1, source+1)
 	}
