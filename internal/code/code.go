@@ -50,6 +50,7 @@ const (
 	UnitUnplaced     = "unit-unplaced"
 	UnitNoStandby    = "unit-no-standby"
 	UnitHealed       = "unit-healed"
+	UnitOutOfMemory  = "unit-out-of-memory"
 	UnitKeepsFailing = "unit-keeps-failing"
 	UnitNotDrained   = "unit-not-drained"
 	UnitNotReturned  = "unit-not-returned"
@@ -208,6 +209,7 @@ var table = map[string]Traits{
 	UnitUnplaced:     {Public: Summary, Fault: UnitDown},
 	UnitNoStandby:    {Public: Summary},
 	UnitHealed:       {Public: Whole},
+	UnitOutOfMemory:  {Public: Whole},
 	UnitKeepsFailing: {Public: Summary},
 	UnitNotDrained:   {Public: Summary},
 	UnitNotReturned:  {Public: Summary},

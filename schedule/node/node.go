@@ -63,6 +63,7 @@ type Node struct {
 	drill     drill
 	usage     usage.Recorder
 	disks     disk.Watcher
+	memory    memoryWatch
 	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 

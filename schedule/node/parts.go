@@ -167,6 +167,7 @@ func (c *Config) parts() []part {
 		},
 		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return friend.Of(n.units).Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
+		{name: "kills for memory", on: c.ownsHost() && hasUnits, run: (*Node).lookForMemoryKills, again: beat(2 * hostInterval)},
 		{name: "ports of databases", on: c.ownsHost() && hasUnits, run: (*Node).lookAtListeners, again: beat(2 * hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},
 		{name: "check of the repository", on: c.hasPool(), run: (*Node).tryRepository, start: withAgent, again: beat(time.Minute)},

@@ -115,7 +115,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 func (n *Node) ownWarnings() []record.Finding {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
-	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())
+	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings(), n.memory.findings())
 	for _, w := range friend.Of(n.agent()).WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text

@@ -1,0 +1,48 @@
+# Runs in the guest of TestDebianRunsTheShopWithItsLimits.
+set -eux
+trap 'set +e; strake status; journalctl -n 60 --no-pager' ERR
+export HOME=/root
+cd
+
+eventually() { for _ in $(seq 60); do "$@" && return; sleep 5; done; false; }
+limit() { podman exec "shop-$1-1" cat "/sys/fs/cgroup/$2"; }
+orders() { curl -fsk -m 60 --resolve shop.example.com:443:127.0.0.1 "$@" https://shop.example.com/orders; }
+has_order() { orders | grep 'rope for Ann'; }
+says() { strake status 2>&1 | grep "$1"; }
+
+uname -r
+ip link set eth0 up && ip address add 10.0.2.15/24 dev eth0 && ip route add default via 10.0.2.2
+podman load -q <servers.tar && podman tag localhost/postgres docker.io/library/postgres:17
+podman load -q <python.tar && podman tag localhost/python docker.io/library/python:3.13-slim
+./strake up
+strake https --all-machines
+
+head -c 16 /dev/urandom | base64 >shop/db-password.txt
+cat >shop/compose.override.yaml <<'END'
+services:
+  web: {cpus: 0.5, pids_limit: 60, x-fleet: {Host: "shop.example.com:8000"}}
+  db: {mem_limit: 200m, healthcheck: {start_period: 10m}}
+END
+fleetctl apply shop
+orders -d customer=Ann -d product=rope
+has_order
+[ "$(stat -fc %T /var/lib/containers/storage/volumes/shop_data/_data)" = btrfs ]
+podman exec shop-db-1 cat /proc/self/attr/current | grep containers-default
+
+# Only the limits of the file count.
+[ "$(limit db memory.max) $(limit db pids.max)" = "$((200 << 20)) max" ]
+[ "$(limit web cpu.max) $(limit web pids.max) $(limit web memory.max)" = "50000 100000 60 max" ]
+
+podman exec shop-web-1 python -c '
+import threading, time
+try:
+    for _ in range(100): threading.Thread(target=time.sleep, args=[60], daemon=True).start()
+except RuntimeError: print("no further thread")' | grep 'no further thread'
+podman exec shop-web-1 timeout 20 sh -c 'while :; do :; done' || true
+limit web cpu.stat | grep '^nr_throttled [1-9]'
+
+if podman exec shop-db-1 psql -U shop -c "select length(repeat('x', 900000000))"; then false; fi
+eventually says '^Warning: shop-db.container has run out of memory'
+eventually has_order
+strake status || true
+echo PASS
