@@ -78,6 +78,7 @@ type poolDisk struct {
 	removed     []string // networks and images
 
 	originals map[string]time.Time // by volume
+	killed    <-chan struct{}      // closed at the end of the daemon
 	spareRows int                  // the room for default copies and live data; 0 is endless
 
 	// A failed write makes the pool read-only until its repair. In a full pool, only snapshots still work.
@@ -118,6 +119,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 				return root.Index, 0, err
 			}
 			w.beside = func(ctx context.Context) {
+				w.locked(func() { p.disks[id].killed = ctx.Done() })
 				var watching sync.WaitGroup
 				defer watching.Wait()
 				watching.Go(func() { k.Watch(ctx) })
@@ -238,13 +240,16 @@ func (d *poolDisk) use(name string, f func(*tree) error) error {
 // change is use for a call that reaches the disk below the pool.
 func (d *poolDisk) change(name string, f func(*tree) error) error {
 	for {
-		var isStalled, isOff bool
-		d.p.locked(func() { isStalled, isOff = d.isStalled, d.id != "" && d.p.machines[d.id] == nil })
+		var isStalled bool
+		var killed <-chan struct{}
+		d.p.locked(func() { isStalled, killed = d.isStalled, d.killed })
 		if !isStalled {
 			break
 		}
-		if isOff || wait.Sleep(d.p.Context(), time.Second) != nil { // only a power cut ends such a call
-			return syscall.EIO
+		select {
+		case <-killed:
+			return context.Canceled
+		case <-time.After(time.Second):
 		}
 	}
 	return d.use(name, func(t *tree) error {

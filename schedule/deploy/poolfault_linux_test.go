@@ -33,6 +33,8 @@ func TestEachVolumeGetsACopyWithoutARestartUnlessItOptsOut(t *testing.T) {
 		p.open("")
 		p.want(p.holders(), `\[\]`)
 		starts := p.countStarts()
+		p.locked(func() { p.isIdle = true })
+		time.Sleep(time.Minute)
 		clusterLevel.Store(level.DefaultCopies)
 		time.Sleep(time.Minute)
 		p.want(p.holders(), `\[m[23]\]`)

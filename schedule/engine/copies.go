@@ -24,6 +24,8 @@ const (
 	groupRetry = 15 * time.Second
 	// rescueInterval is the time between two looks at the units of an unfit source.
 	rescueInterval = 5 * time.Second
+	// levelInterval is the time between two looks at a level that is too low. Its rise changes no record.
+	levelInterval = 30 * time.Second
 )
 
 // copyWatch looks after the volume groups: it chooses their holders, and requests their drains and fail-overs.
@@ -212,6 +214,7 @@ func (w *copyWatch) wantedHolders(ctx context.Context, g record.VolumeGroup) (in
 	}
 	clusterLevel, err := w.reg.Level(ctx)
 	if err != nil || clusterLevel < level.DefaultCopies {
+		w.isPast(time.Now().Add(levelInterval))
 		return 0, err
 	}
 	return 1, nil

@@ -90,13 +90,13 @@ $ eventually test $(`+starts+`) = 2
 $ systemctl disable strake
 $ eventually ! strake status
 ^Problem: m1 would start no unit after a reboot: strake.service is disabled\n.*systemctl enable strake$
-$ sync`)
+$ mv /etc/systemd/system/strake.service . && sync`) // the lab starts the service by a kernel parameter
 	s.powerOff(0)
 	s.powerOn(0)
 	transcript(t, m, `
 $ systemctl start multi-user.target && ! systemctl is-active strake && `+starts+`
 ^2$
-$ echo by-hand >>`+diaryFiles+`/starts && systemctl enable --now strake
+$ echo by-hand >>`+diaryFiles+`/starts && mv strake.service /etc/systemd/system && systemctl enable --now strake
 $ eventually test $(`+starts+`) = 4
 $ eventually strake status
 $ fleetctl application destroy --yes --data diary
