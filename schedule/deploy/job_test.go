@@ -2,11 +2,13 @@ package deploy_test
 
 import (
 	"cmp"
+	"errors"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -188,12 +190,20 @@ func TestALoadedJobCountsAsWorkingWhileItRuns(t *testing.T) {
 	})
 }
 
+// drainByHand is the drain of a person, and not that of a reboot.
+func (w *world) drainByHand(id string) error {
+	before, err := w.client.Status(w.Context())
+	w.ok(errors.Join(err, w.client.SetMachineState(w.Context(), id, schedule.Draining)))
+	_, err = w.client.WaitForDrain(w.Context(), id, before)
+	return err
+}
+
 func TestADrainFailsOnceIfItInterruptsAJobForGood(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()
 		w.createJob(job("1h", "Once=yes"), record.Launched)
-		w.want(w.client.Drain(w.Context(), "m1"), ".*interrupted.*")
-		w.ok(w.client.Drain(w.Context(), "m1"))
+		w.want(w.drainByHand("m1"), ".*interrupted.*")
+		w.ok(w.drainByHand("m1"))
 		w.wantJob("failing interrupted m1 1")
 	})
 }
@@ -219,17 +229,22 @@ func TestAJobThatHasNotRunKeepsItsRunInADrain(t *testing.T) {
 	})
 }
 
-func TestADrainWaitsForAJobWithinALimit(t *testing.T) {
-	for _, c := range []struct{ text, takes, want string }{
-		{job("3m", "Once=yes"), "3m0s", "finished success m1 1"},
-		{job("3m", "MachineID=m1"), "3m0s", "finished success m1 1"},
-		{job("1h", ""), "[5-7]m0s", "working running m[23] 2"},
+func TestOnlyADrainByHandWaitsForAJobWithinALimit(t *testing.T) {
+	forReboot := func(w *world, id string) error { return w.client.Drain(w.Context(), id) }
+	for _, c := range []struct {
+		drain             func(*world, string) error
+		text, takes, want string
+	}{
+		{forReboot, job("3m", "Once=yes"), "3m0s", "finished success m1 1"},
+		{forReboot, job("3m", "MachineID=m1"), "3m0s", "finished success m1 1"},
+		{forReboot, job("1h", "Once=yes"), "1h0m0s", "finished success m1 1"},
+		{(*world).drainByHand, job("1h", ""), "[5-7]m0s", "working running m[23] 2"},
 	} {
 		simulate(t, func(w *world) {
 			w.enableDisks()
 			w.createJob(c.text, record.Launched)
 			begin := time.Now()
-			w.ok(w.client.Drain(w.Context(), "m1"))
+			w.ok(c.drain(w, "m1"))
 			w.want(time.Since(begin).Round(time.Minute), c.takes)
 			w.wantJob(c.want)
 		})

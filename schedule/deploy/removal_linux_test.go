@@ -150,7 +150,7 @@ func TestARemovalLeavesOnlyTheBackups(t *testing.T) {
 }
 
 func TestARemovalFindsWhatADestroyedApplicationHasLeft(t *testing.T) {
-	for _, options := range []string{"", "Pool=no"} {
+	for options, defaultCopy := range map[string]string{"": "copy shop_data m2, ", "Pool=no": ""} {
 		t.Run(options, func(t *testing.T) {
 			simulateStrake(t, func(p *pools) {
 				p.ok(p.reg.SetSecret(p.Context(), "key", []byte("a")))
@@ -160,7 +160,7 @@ func TestARemovalFindsWhatADestroyedApplicationHasLeft(t *testing.T) {
 				p.ok(plan.Apply(p.limited(), p.client, deploy.WaitOptions{}))
 				p.forgetKept()
 				time.Sleep(time.Hour)
-				p.want(describeItems(p.planRemoval("shop")), "volume shop_data m1, volume shop_log m1, secret key")
+				p.want(describeItems(p.planRemoval("shop")), "volume shop_data m1, volume shop_log m1, "+defaultCopy+"secret key")
 				p.mustRemove("shop")
 				p.want(p.traces(), "")
 

@@ -220,7 +220,7 @@ func TestAFailedRestoreFromProductionChangesNeitherSide(t *testing.T) {
 
 				c.mend(p)
 				time.Sleep(time.Minute)
-				p.want(p.kinds(), "(m[12]:(live|snap|undo) ?)+")
+				p.want(p.kinds(), "(m[12]:(live|snap|undo) ?)+m3:snap") // with the default copies
 				p.ok(p.restoreStaging(deploy.DataSource{}))
 				p.want(fmt.Sprint(p.rowsOfShop("_data") > 0, p.keptOf("shop_data")), `true \[\]`)
 				p.want(p.problems(), "")

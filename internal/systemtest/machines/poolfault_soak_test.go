@@ -53,13 +53,14 @@ $ ssh-keyscan 127.0.0.1 >/root/.ssh/known_hosts && strake recovery-key >key && s
 $ head -c 300M /dev/urandom >`+diaryFiles+`/large && systemd-run --same-dir sh stall && systemd-run strake backup --now
 $ eventually test -s stalled`)
 	stalled := time.Now()
-	for run(t, m, "journalctl -u strake --grep 'no data has moved' --quiet; true") == "" {
-		if time.Sleep(5 * time.Second); time.Since(stalled) > 7*time.Minute {
-			t.Fatal("restic still waits after seven minutes")
+	for run(t, m, "restic -r /mnt/backup/restic -p /root/key find --no-lock large | grep /large; true") == "" {
+		if time.Sleep(10 * time.Second); time.Since(stalled) > 8*time.Minute {
+			t.Fatal("the file is in no backup after eight minutes")
 		}
 	}
-	t.Logf("restic has ended after %v", time.Since(stalled).Round(time.Second))
-	transcript(t, m, `
-$ eventually restic -r /mnt/backup/restic -p key find --no-lock large | grep /large
-$ strake backup --now`)
+	took := time.Since(stalled).Round(time.Second)
+	if t.Log("the file has its backup after", took); took < 4*time.Minute {
+		t.Error("the upload has not stalled")
+	}
+	transcript(t, m, "\n$ strake backup --now")
 }
