@@ -181,7 +181,7 @@ func TestARemovalSparesWhatOthersUseAndPathsOfTheMachine(t *testing.T) {
 			"volume /srv/media m1 host-path, volume common m1 in-use wiki, volume shop_data m1, volume shop_log m1, (point m1 mixed, )?secret mail in-use wiki")
 		p.mustRemove("shop")
 
-		p.want(p.traces(), "m1:live m1:snap (m1:undo )*/srv/media@m1 common@m1 releases:wiki mail files:/srv/media")
+		p.want(p.traces(), "m1:live m1:snap (m1:undo )*m2:snap /srv/media@m1 common@m1 releases:wiki mail files:/srv/media")
 		p.setIdle(true)
 		volumes, err := p.disks["m1"].Volumes(p.groupOf("common").Latest)
 		p.want(fmt.Sprint(len(volumes), err, slices.Equal(p.filesOf("common"), p.acknowledged("common"))), "1 <nil> true")

@@ -392,6 +392,16 @@ func TestAQuickWriterSeesHalfOfTheDiskAndCanUseAllOfIt(t *testing.T) {
 	}
 }
 
+func TestWritesInTheCacheCountAsTaken(t *testing.T) {
+	t.Parallel()
+	m := newSource(t, onExt4)
+	before := m.Room()
+	m.change("head -c 200M /dev/zero >large")
+	if got := (before - m.Room()) >> 20; got < 190 {
+		t.Errorf("got %d MiB less room, want 200", got)
+	}
+}
+
 func TestAFullHostGetsNoPoolButKeepsOneWorking(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, onExt4)

@@ -25,7 +25,7 @@ func (p *Pool) Health(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	if _, free := space(p.Dir); free < 2*reserve && p.Room() < 2*reserve+minStep {
+	if _, free := p.space(); free < 2*reserve && p.Room() < 2*reserve+minStep {
 		return fmt.Errorf("the pool %s: %w", p.Dir, unix.ENOSPC)
 	}
 	return nil

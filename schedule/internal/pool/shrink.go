@@ -317,7 +317,7 @@ func (p *Pool) usage() (usage, error) {
 	}
 	total := int64(binary.NativeEndian.Uint64(info[deviceSize:]))
 	allocated := int64(binary.NativeEndian.Uint64(info[deviceAllocated:]))
-	size, free := space(p.Dir)
+	size, free := p.space()
 	if size != total {
 		return usage{}, fmt.Errorf("the file system has %d bytes, but its first device has %d", size, total)
 	}

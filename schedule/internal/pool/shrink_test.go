@@ -220,6 +220,7 @@ func TestThePoolWorksDuringALongStep(t *testing.T) {
 			if len(ended) > 0 {
 				t.Fatalf("the step has ended early, with %v", <-ended)
 			}
+			ok(t, os.Remove(filepath.Dir(m.Dir)+"/filler"))
 			interrupt(m)
 			select {
 			case err := <-ended:

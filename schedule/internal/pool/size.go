@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -62,6 +64,27 @@ func space(dir string) (size, free int64) {
 	return int64(s.Blocks * uint64(s.Bsize)), int64(s.Bavail * uint64(s.Bsize))
 }
 
+// The request BTRFS_IOC_FS_INFO, and the offset of its result fsid.
+const getSystem, systemID = 0x8400941f, 16
+
+// space returns the size of the pool, and the bytes that a writer can still get. statfs alone counts the writes of
+// up to the last half minute as free.
+func (p *Pool) space() (size, free int64) {
+	size, free = space(p.Dir)
+	var info [4096]byte
+	if p.askAbout(".", getSystem, &info) != nil {
+		return size, free
+	}
+	id := info[systemID:]
+	dir := fmt.Sprintf("/sys/fs/btrfs/%x-%x-%x-%x-%x/allocation/data/", id[:4], id[4:6], id[6:8], id[8:10], id[10:16])
+	for _, name := range []string{"bytes_may_use", "bytes_reserved"} {
+		text, _ := os.ReadFile(dir + name) // a container may hide the file
+		taken, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+		free -= taken
+	}
+	return size, max(0, free)
+}
+
 // FreeAt returns the free bytes on the disk on which a path is, or would be created.
 func FreeAt(path string) int64 {
 	size, free := space(path)
@@ -93,7 +116,7 @@ func (p *Pool) FreeOn(device uint64) int64 {
 	if image, ok := p.mountedImage(); !ok || image.Dev != device {
 		return 0
 	}
-	_, free := space(p.Dir)
+	_, free := p.space()
 	return free
 }
 
@@ -102,7 +125,7 @@ func (p *Pool) Room() int64 {
 	if !p.isMounted() {
 		return p.hostRoom()
 	}
-	_, free := space(p.Dir)
+	_, free := p.space()
 	if _, ok := p.mountedImage(); ok {
 		return free + p.hostRoom()
 	}
@@ -140,7 +163,7 @@ func (p *Pool) NextLook(limit time.Duration) time.Duration {
 	if _, ok := p.mountedImage(); !ok || p.hostRoom() < minStep {
 		return limit
 	}
-	_, free := space(p.Dir)
+	_, free := p.space()
 	seconds := max(float64(free)/fastestWriter, 0.1)
 	return min(time.Duration(seconds*float64(time.Second)), limit)
 }
@@ -156,7 +179,7 @@ func (p *Pool) Grow(ctx context.Context, more int64) error {
 	isForNewData := more > reserve
 	if p.shrinker.interrupt != nil {
 		// A relocation itself takes up to one chunk.
-		if _, free := space(p.Dir); free >= shareOf(p.Room())/2 && !isForNewData {
+		if _, free := p.space(); free >= max(shareOf(p.Room()), lastRoom)/2 && !isForNewData {
 			return nil
 		}
 		if err := p.interruptStep(ctx, errNeedsRoom); err != nil {
@@ -164,7 +187,7 @@ func (p *Pool) Grow(ctx context.Context, more int64) error {
 		}
 	}
 	err := p.growImage(ctx, more)
-	if _, free := space(p.Dir); free < more+reserve {
+	if _, free := p.space(); free < more+reserve {
 		return fmt.Errorf("the pool %s has no room for %d MiB more, and cannot grow: %w", p.Dir, (more+reserve)>>20, unix.ENOSPC)
 	}
 	if isForNewData {
@@ -178,7 +201,7 @@ func (p *Pool) growImage(ctx context.Context, more int64) error {
 	if !ok {
 		return nil
 	}
-	size, free := space(p.Dir)
+	size, free := p.space()
 	unused := image.Size - size // after an interrupted resize
 	next := max(image.Size, size+usage{free: free, outside: p.hostRoom() + unused}.growth(more))
 	from := image.Size
@@ -233,7 +256,7 @@ func (p *Pool) Guard(ctx context.Context, report func(bytes int64), work func(co
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	used := func() int64 { size, free := space(p.Dir); return size - free }
+	used := func() int64 { size, free := p.space(); return size - free }
 	ended, before := make(chan error), used()
 	go func() { ended <- work(ctx) }()
 	for tick := time.Tick(100 * time.Millisecond); ; {
