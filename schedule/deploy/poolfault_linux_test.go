@@ -66,10 +66,40 @@ func TestADefaultCopyServesAlsoBesideAVolumeOutsideThePool(t *testing.T) {
 		p.locked(func() { p.isIdle = true })
 		time.Sleep(time.Minute)
 		p.powerOff("m1")
-		p.want(p.problems(), ".*volume /srv/wal is not in one pool .* forget it.* has a copy from .*")
+		p.want(p.problems(), ".*volume /srv/wal is not in one pool .*: fleetctl volume forget /srv/wal.* has a copy from .*")
 		p.ok(p.client.ForgetVolume(p.Context(), "/srv/wal", "m1"))
 		p.ok(p.failOver())
 		p.want(len(p.rowsOn("rows", "rows")), fmt.Sprint(len(p.acknowledged("rows"))))
+	})
+}
+
+func TestTheAdviceLeadsToADefaultCopyThatTheRulesExclude(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.guardData()
+		const free = "-- db.container --\n[Container]\nImage=db\nVolume=rows:/rows\n"
+		p.deploy(free + "[X-Fleet]\nRequire=hostname=m1\n")
+		time.Sleep(80 * time.Second)
+		holder := p.holders()[0]
+		p.powerOff("m1")
+		p.want(p.problems(), `.*until you apply it without that rule.*"fleetctl destroy db.container", and run: fleetctl volume failover rows.*`)
+		p.ok(p.client.DestroyUnit(p.Context(), db))
+		p.ok(p.failOver())
+		p.deploy(free)
+		if lost, _ := p.lost(); p.where(db) != holder || lost > 60 {
+			p.Errorf("got the database on %q without %d rows, want %s and at most 60", p.where(db), lost, holder)
+		}
+	})
+}
+
+func TestNoUpdateRunsWithoutItsPointBecauseThePoolWasBroken(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.guardData()
+		p.openShop(numberedShop(1))
+		p.locked(func() { p.disks["m1"].failsWrites = true })
+		time.Sleep(35 * time.Second)
+		time.AfterFunc(20*time.Second, func() { p.locked(func() { p.disks["m1"].failsWrites = false }) })
+		p.deploy(numberedShop(2))
+		p.want(p.pointsOfReleases(), "1 before 2")
 	})
 }
 

@@ -41,7 +41,8 @@ func (c Condition) describe() (_ FindingCode, advice string) {
 	case CannotServe:
 		return code.CannotServe, "If it reaches no server, the machine of that server is down, or the network between them fails. On the machine that cannot serve, see: journalctl -u strake -u ingress"
 	case PoolFull:
-		return code.PoolFull, "Free some space on that disk, or move a volume away. To give up a snapshot: fleetctl volume forget --kept NAME\n  See: fleetctl volume list"
+		return code.PoolFull, "Delete files in a large volume, move it away, or free other space on that disk. For the sizes, see: fleetctl volume list\n" +
+			"  Deleted files free their space within a minute, unless a snapshot is named above. To give that up: fleetctl volume forget --kept NAME"
 	case PoolBroken:
 		return code.PoolBroken, "Strake stops its units, and mounts it again when the disk takes writes. If that does not happen, reboot the machine: " +
 			"that loses nothing. For the cause, see on that machine: journalctl -k"

@@ -105,6 +105,9 @@ func (k *Keeper) takeWithMark(ctx context.Context, id string, isFresh bool) (lat
 		if errors.Is(err, errMoved) || ctx.Err() != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
+		if err != nil && k.lookAtPool(ctx).fault != nil { // this write has broken the pool
+			err = faultError{agentparts.ErrPoolBroken}
+		}
 		// The new writes are from after the last look.
 		since := stamp.Add(-k.Interval)
 		k.with(id, func(l *local) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
@@ -74,11 +75,11 @@ func isPartOfUndo(u record.Unit, moves []record.Move) bool {
 }
 
 // askForPoint lets the update go on without a point if the group can get none. The status has a problem for such a
-// group, and the update may be its cure.
+// group, and the update may be its cure. A broken pool heals without it, so the update waits.
 func (k *Keeper) askForPoint(ctx context.Context, g record.VolumeGroup, u record.Unit, machines []record.Machine) error {
 	isUp := slices.ContainsFunc(machines, func(m record.Machine) bool { return m.ID == g.Machine })
 	reason := g.WhyNoSnapshot("its machine", isUp)
-	if reason == "" {
+	if reason == "" || reason == agentparts.ErrPoolBroken.Error() {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
 		defer cancel()
 		answer, err := k.ask(ctx, g.Machine, pointLimit, url.Values{"group": {g.ID}, "before": {u.Name}, "file": {u.Hash.String()}})

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -216,7 +217,8 @@ func (l *Layout) checkPool(m record.Move) error {
 		g := l.Groups.Of(v.Name, m.From)
 		travelsAsFiles := g.Auto && m.Group.ID == ""
 		if g.ID != m.Group.ID && m.From != m.To && !travelsAsFiles {
-			return invalid.Errorf("volume %s is not in one pool with %s. If its units only read it, give the other machines its files, and forget it", v.Name, m.Volumes[0].Name)
+			return invalid.Errorf("volume %s is not in one pool with %s. To go on without its files, or with files that you copy yourself: fleetctl volume forget %s",
+				v.Name, m.Volumes[0].Name, wording.ShellWord(v.Name))
 		}
 	}
 	if m.Group.ID != "" && l.Machines[m.To].Facts[label.PoolFact] == "" {
@@ -310,6 +312,9 @@ func (l *Layout) IsUp(machine string) bool { return l.CheckUp(machine) == nil }
 func MendingOf(obstacle error) string {
 	if errors.Is(obstacle, ErrNoRoom) {
 		return "Move or unload the units that are in the way"
+	}
+	if e, ok := errors.AsType[exclusionError](obstacle); ok { // no rollout can change the rules while the data is out of reach
+		return fmt.Sprintf("The unit must go until you apply it without that rule; its data stays. So run \"fleetctl destroy %s\"", e.unit)
 	}
 	return "Mend this"
 }

@@ -2,6 +2,7 @@ package layout
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -153,7 +154,7 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 			return invalid.Errorf("%s writes the data and does not move with it: unload it first", u.Name)
 		case !m.HasUnit(u.Name) || m.To == m.From:
 		case !l.allowed(u)[m.To]:
-			return invalid.Errorf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
+			return invalid.Errorf("%w", exclusionError{u.Name, target})
 		case HasDockerVolume(u.Unit):
 			return invalid.Errorf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.Home != "" && u.data == "":
@@ -168,4 +169,11 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 // BusyWith refuses a request about data that an unfinished move changes.
 func (l *Layout) BusyWith(m record.Move) error {
 	return invalid.Errorf("nothing has changed: first wait for the %s", m.Describe(l.MachineName))
+}
+
+// exclusionError means that the rules of a unit do not allow a machine.
+type exclusionError struct{ unit, machine string }
+
+func (e exclusionError) Error() string {
+	return fmt.Sprintf("the rules of %s exclude %s, see: fleetctl cat %[1]s", e.unit, e.machine)
 }

@@ -282,7 +282,7 @@ func (w *wayBack) check(q record.Rollback) error {
 	cluster := release.ByName(w.cluster)
 	for _, name := range q.Keep {
 		if !release.IsMember(cluster[name], w.Application) {
-			return invalid.Errorf("%s has no unit %s", w.Application, name)
+			return invalid.WithFlagf("%s has no unit %s; a volume needs {Data and KeepData|--data}", w.Application, name)
 		}
 		if q.Data || q.Points != nil {
 			return invalid.Errorf("%s cannot keep its file while the data goes back", name)

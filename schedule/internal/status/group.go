@@ -77,7 +77,7 @@ func unreachableNotice(l *layout.Layout, g record.VolumeGroup) record.Finding {
 		advice := recoveryAdvice(l, g, obstacle, lastTry)
 		if g.Fault == agentparts.ErrPoolBroken.Error() && l.IsUp(g.Machine) {
 			const first = "Wait until Strake has mounted the pool again, or reboot %s. Both lose nothing.\n  Only if its disk is dead: %s"
-			advice = fmt.Sprintf(first, l.MachineName(g.Machine), advice)
+			advice = fmt.Sprintf(first, l.MachineName(g.Machine), recoveryAdvice(l, g, obstacle, record.Move{}))
 		}
 		n.Advice = cmp.Or(adviceDuringRecovery(l, n.Subject), advice)
 		return n

@@ -28,9 +28,14 @@ func recentWork(l *layout.Layout, u record.UnitSummary, past histories, now time
 	case u.Verdict.OK && m.Phase == record.MoveComplete && u.Machine == m.To:
 		warn(code.UnitHealed, journal, "kept failing on "+l.MachineName(m.From)+", and was moved to "+l.MachineName(m.To), "")
 	case !u.Verdict.OK && m.Rounds > 0 && u.Verdict.Kind != record.Unknown && u.Verdict.Kind != record.Unplaced:
-		reason := cmp.Or(m.Message, "it has failed on each machine")
-		if m.Message != "" && m.From != u.Machine { // the message is about a machine that the unit has left
+		reason := m.Message
+		switch {
+		case reason == "":
+			reason = "it has failed on each machine"
+		case m.From != u.Machine: // the message is about a machine that the unit has left
 			reason = ""
+		case m.Phase == record.MoveCancelled && l.Home(u.Name).Reason != "": // that is no cause of the failures
+			reason = "it cannot move, because " + l.Home(u.Name).Reason
 		}
 		warn(code.UnitKeepsFailing, "See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often", reason)
 	}
