@@ -72,13 +72,13 @@ type work struct{ bytes, ticks float64 }
 
 func workOf(pids []int) (sum work, isKnown bool) {
 	for _, pid := range pids {
-		var read, written float64
+		var read, written, calls, fromDisk float64            // a scan of folders only reads from the disk
 		io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // the process may have ended
-		if _, err := fmt.Sscanf(string(io), "rchar: %f\nwchar: %f", &read, &written); err != nil {
+		if _, err := fmt.Sscanf(string(io), "rchar: %f\nwchar: %f\nsyscr: %f\nsyscw: %f\nread_bytes: %f", &read, &written, &calls, &calls, &fromDisk); err != nil {
 			continue
 		}
 		isKnown = true
-		sum.bytes += read + written
+		sum.bytes += read + written + fromDisk
 		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		_, afterName, _ := strings.CutLast(string(stat), ")")
 		if fields := strings.Fields(afterName); len(fields) > 14 {

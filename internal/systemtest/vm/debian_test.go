@@ -22,7 +22,11 @@ mirror=$(sed -n 's/^URIs: *//p' /etc/apt/sources.list.d/debian.sources | head -1
 	--include=podman,crun,netavark,aardvark-dns,catatonit,nftables,haproxy,btrfs-progs,restic,systemd-resolved trixie root $mirror
 rm -rf root/root/shop disk
 cp -r "$1/examples/shop" root/root
-cp "$1/internal/systemtest/vm/testdata/debian.sh" strake "$2/servers.tar" "$2/python.tar" root/root
+cp "$1/internal/systemtest/vm/testdata/debian.sh" strake root/root
+# The guest would need ten minutes to unpack the images.
+SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 systemd-nspawn -q -D root --register=no --keep-unit --private-network --console=pipe --bind-ro="$2:/mnt" sh -ec '
+	podman load -q </mnt/servers.tar; podman tag localhost/postgres docker.io/library/postgres:17
+	podman load -q </mnt/python.tar; podman tag localhost/python docker.io/library/python:3.13-slim'
 cat >root/etc/systemd/system/test.service <<'END'
 [Unit]
 Wants=multi-user.target
@@ -48,11 +52,11 @@ func TestDebianRunsTheShopWithItsLimits(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-cpu", "max", "-m", "2048", "-nodefaults", "-display", "none", "-no-reboot",
+	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-m", "2048", "-nodefaults", "-display", "none", "-no-reboot",
 		"-serial", "stdio", "-drive", "file=disk,format=raw,if=virtio,cache=unsafe", "-nic", "user,restrict=on,model=virtio-net-pci", "-device", "virtio-rng-pci",
 		"-kernel", "root/vmlinuz", "-initrd", "root/initrd.img",
 		"-append", "root=/dev/vda rw quiet panic=-1 net.ifnames=0 systemd.unit=test.service systemd.mask=serial-getty@ttyS0.service "+emulation)
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = path("debian"), t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = path("debian"), t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setsid: true}
 	console, err := cmd.StdoutPipe()
 	check(t, cmp.Or(err, cmd.Start()))
 	hasPassed := false

@@ -472,3 +472,11 @@ func TestRemoveIfEmptyDeletesNoData(t *testing.T) {
 		t.Errorf("an idle pool has left %q", got)
 	}
 }
+
+func TestAFailedCleanupBreaksNoPool(t *testing.T) {
+	t.Parallel()
+	m := newSource(t, onExt4).restarted()
+	sh(t, m.Dir, "mkdir g/no-subvolume; touch g/no-subvolume/file g/no-subvolume.unfinished")
+	wantError(t, m.Mount(t.Context(), false), "btrfs subvolume")
+	ok(t, m.Health(t.Context()), m.Repair(t.Context()))
+}

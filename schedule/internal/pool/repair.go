@@ -18,11 +18,11 @@ import (
 func (p *Pool) Health(ctx context.Context) error {
 	err := p.Mount(ctx, false)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && !exists(p.image()):
+	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case p.isReadOnly():
 		return fmt.Errorf("the pool %s: %w", p.Dir, unix.EROFS)
-	case err != nil:
+	case err != nil && !p.isMounted(): // a pool whose cleanup fails still serves its units
 		return err
 	}
 	if _, free := p.space(); free < 2*reserve && p.Room() < 2*reserve+minStep {
@@ -46,7 +46,10 @@ func (p *Pool) Repair(ctx context.Context) error {
 			return err
 		}
 	}
-	return p.mount(ctx, false)
+	if err := p.mount(ctx, false); !p.isMounted() {
+		return err
+	}
+	return nil
 }
 
 func (p *Pool) unmountEverywhere(ctx context.Context) error {

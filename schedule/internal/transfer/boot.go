@@ -64,9 +64,21 @@ func (b *Boot) add(next bind) {
 
 // remove drops the mount of a place, and its shield.
 func (b *Boot) remove(place string) {
+	b.change(func(all []bind) []bind { return without(all, place) })
+}
+
+// forget is remove for a place that has lost its mount, unless it shows other data by now.
+func (b *Boot) forget(lost bind) {
 	b.change(func(all []bind) []bind {
-		return slices.DeleteFunc(all, func(o bind) bool { return o.target == place || o == shieldOf(place) })
+		if !slices.Contains(all, lost) {
+			return all
+		}
+		return without(all, lost.target)
 	})
+}
+
+func without(all []bind, place string) []bind {
+	return slices.DeleteFunc(all, func(o bind) bool { return o.target == place || o == shieldOf(place) })
 }
 
 // mountAll does what the unit does.

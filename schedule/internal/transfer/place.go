@@ -97,8 +97,12 @@ func (p Pooled) Detach(ctx context.Context, live string, v unit.Volume) error {
 		return err
 	}
 	place, err := p.place(ctx, m)
-	if err != nil || !isSame(place, p.data(live, v)) {
+	if err != nil {
 		return err
+	}
+	if !isSame(place, p.data(live, v)) {
+		p.Boot.forget(bind{p.data(live, v), place})
+		return nil
 	}
 	return p.detach(v, place)
 }

@@ -1,6 +1,6 @@
 # Runs in the guest of TestDebianRunsTheShopWithItsLimits.
 set -eux
-trap 'set +e; strake status; journalctl -n 60 --no-pager' ERR
+trap 'strake status || true; journalctl -n 40 --no-pager; exit 1' ERR
 export HOME=/root
 cd
 
@@ -12,9 +12,8 @@ says() { strake status 2>&1 | grep "$1"; }
 
 uname -r
 ip link set eth0 up && ip address add 10.0.2.15/24 dev eth0 && ip route add default via 10.0.2.2
-podman load -q <servers.tar && podman tag localhost/postgres docker.io/library/postgres:17
-podman load -q <python.tar && podman tag localhost/python docker.io/library/python:3.13-slim
-./strake up
+./strake up || eventually strake status # an emulated processor may miss its time limit
+strake timing 1m
 strake https --all-machines
 
 head -c 16 /dev/urandom | base64 >shop/db-password.txt
