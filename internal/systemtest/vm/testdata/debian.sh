@@ -1,5 +1,5 @@
 # Runs in the guest of TestDebianRunsTheShopWithItsLimits.
-set -eux
+set -eux -o pipefail
 trap 'strake status || true; journalctl -n 40 --no-pager; exit 1' ERR
 export HOME=/root
 cd
@@ -8,7 +8,7 @@ eventually() { for _ in $(seq 60); do "$@" && return; sleep 5; done; false; }
 limit() { podman exec "shop-$1-1" cat "/sys/fs/cgroup/$2"; }
 orders() { curl -fsk -m 60 --resolve shop.example.com:443:127.0.0.1 "$@" https://shop.example.com/orders; }
 has_order() { orders | grep 'rope for Ann'; }
-says() { strake status 2>&1 | grep "$1"; }
+says() { { strake status 2>&1 || true; } | grep "$1"; }
 
 uname -r
 ip link set eth0 up && ip address add 10.0.2.15/24 dev eth0 && ip route add default via 10.0.2.2
@@ -17,12 +17,13 @@ strake timing 1m
 strake https --all-machines
 
 head -c 16 /dev/urandom | base64 >shop/db-password.txt
+# Each health check takes the emulated processor several seconds.
 cat >shop/compose.override.yaml <<'END'
 services:
   web: {cpus: 0.5, pids_limit: 60, x-fleet: {Host: "shop.example.com:8000"}}
-  db: {mem_limit: 200m, healthcheck: {start_period: 10m}}
+  db: {mem_limit: 200m, healthcheck: {interval: 1m, start_interval: 1m, start_period: 20m}}
 END
-fleetctl apply shop
+fleetctl apply shop | cat
 orders -d customer=Ann -d product=rope
 has_order
 [ "$(stat -fc %T /var/lib/containers/storage/volumes/shop_data/_data)" = btrfs ]
