@@ -97,8 +97,8 @@ $ eventually strake status
 $ curl -s --unix-socket /run/fleet.sock http://m1/metrics
 ^strake_copy_age_seconds.*machine="m3",volume="rows"`)
 
-	// Podman removes only the link.
-	run(t, s.machines[1], "fleetctl stop app.service db.container && podman volume prune -f && fleetctl start db.container app.service")
+	// Podman forgets the volume, and stops before its files.
+	run(t, s.machines[1], "fleetctl stop app.service db.container && ! podman volume prune -f && fleetctl start db.container app.service")
 	s.on("db", read, want("a b c d"))
 	transcript(t, s.machines[1], `
 $ rm /var/lib/strake-pool.img
