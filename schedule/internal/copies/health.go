@@ -52,7 +52,7 @@ func (k *Keeper) Watch(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		k.health.Store(&h)
+		k.health.Store(new(h))
 		if h.fault == nil {
 			continue
 		}
