@@ -72,9 +72,12 @@ func (k *Keeper) repository(ctx context.Context) (Repository, record.Repository,
 
 // saverOf returns the machine that backs up a group. A holder spares the source that work.
 func saverOf(cache *recordstore.Cache, g record.VolumeGroup) string {
+	// The test of a backup needs as much room as the data, which a default copy must not take.
+	if g.Auto {
+		return g.Machine
+	}
 	for _, h := range g.Holders {
-		// The test of a backup needs as much room as the data, which a default copy must not take.
-		if m, _ := cache.Machine(h.Machine); !g.Auto && h.IsCurrent() && h.Error == "" && m.Facts[label.ResticFact] != "" {
+		if m, _ := cache.Machine(h.Machine); h.IsCurrent() && h.Error == "" && m.Facts[label.ResticFact] != "" {
 			return h.Machine
 		}
 	}

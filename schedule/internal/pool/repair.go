@@ -74,7 +74,7 @@ func (p *Pool) unmountEverywhere(ctx context.Context) error {
 		if m.Source != device {
 			continue
 		}
-		// A mount goes together with those that it has propagated to.
+		// An unmount propagates, so an earlier one may have removed this mount already.
 		if err := unix.Unmount(m.Point, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
 			return os.NewSyscallError("unmount "+m.Point, err)
 		}

@@ -299,7 +299,7 @@ func (p Pooled) detach(v unit.Volume, place string) error {
 	return os.Remove(place)
 }
 
-// Repair is that of the pool. It then shows all live data again.
+// Repair repairs the pool, and mounts all live data again.
 func (p Pooled) Repair(ctx context.Context) error {
 	if err := p.Pool.Repair(ctx); err != nil {
 		return err
