@@ -10,7 +10,7 @@ import (
 
 // MaxLevel is the highest cluster level that this version supports. A cluster uses the commands,
 // records and unit options of a level only when all its machines support the level. The store opens the data of
-// each level. Units need level 6 or higher, except beside fleet 1.0, whose machines count as level 0.
+// each level. Units need level 7 or higher, except beside fleet 1.0, whose machines count as level 0.
 //
 //	level  version  what it adds
 //	0      0.1.0

@@ -41,7 +41,7 @@ func TestTheOptionsOfBackups(t *testing.T) {
 }
 
 func TestTheOptionsOfBackupsNeedTheirLevel(t *testing.T) {
-	for options, isNew := range map[string]bool{"Copies=1": false, "Copies=0": true, "Pool=auto": true, "Backup=all": true, "NoBackup=/mnt": true} {
+	for options, isNew := range map[string]bool{"Pin=no": false, "Copies=1": true, "Copies=0": true, "Pool=auto": true, "Backup=all": true, "NoBackup=/mnt": true} {
 		f, err := unit.Parse([]byte(player + options))
 		if err != nil {
 			t.Fatal(err)

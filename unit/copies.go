@@ -1,26 +1,11 @@
 package unit
 
 import (
-	"strconv"
 	"time"
-
-	"github.com/strakeproject/strake/internal/level"
 )
 
 // maxCopies is the largest value of Copies=.
 const maxCopies = 9
-
-// checkCopiesLevel refuses Copies=0 while some machines would take it for an invalid value.
-func checkCopiesLevel(f *File, clusterLevel int) error {
-	r := optionReader{file: f}
-	for _, v := range r.values([]string{"Copies"}) {
-		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < level.SafeDefaults {
-			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
-			return r.err
-		}
-	}
-	return nil
-}
 
 func (r *optionReader) copies(o *Options) {
 	o.Copies = r.number("Copies", 0, maxCopies)

@@ -220,7 +220,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return cmp.Or(f.CheckText(), checkOwnImages(f), checkCopiesLevel(f, level))
+	return cmp.Or(f.CheckText(), checkOwnImages(f))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

@@ -98,8 +98,8 @@ func TestAllowFromListsNetworksOrIsIgnoredWithAWarning(t *testing.T) {
 		}
 	}
 	f, err := unit.Parse([]byte(exposed + "AllowFrom=all"))
-	if err != nil || unit.CheckLevel(f, 0) == nil || unit.CheckLevel(f, 6) != nil {
-		t.Errorf("got %v, %v and %v, want an error only beside fleet 1.0", err, unit.CheckLevel(f, 0), unit.CheckLevel(f, 6))
+	if err != nil || unit.CheckLevel(f, 0) == nil || unit.CheckLevel(f, 7) != nil {
+		t.Errorf("got %v, %v and %v, want an error only beside fleet 1.0", err, unit.CheckLevel(f, 0), unit.CheckLevel(f, 7))
 	}
 }
 

@@ -103,7 +103,6 @@ const (
 // Data.
 const (
 	DataChanged       = "data-changed"
-	DataInMemory      = "data-in-memory"
 	DataFleeting      = "data-fleeting"
 	DataKept          = "data-kept"
 	PointInFuture     = "point-in-future"
@@ -252,7 +251,6 @@ var table = map[string]Traits{
 	DataUnwritable:  {Public: Summary, Fault: UnitDown},
 
 	DataChanged:       {Public: Whole},
-	DataInMemory:      {Public: Whole},
 	DataFleeting:      {Public: Whole},
 	DataKept:          {Public: Whole},
 	PointInFuture:     {Public: Whole},

@@ -119,7 +119,6 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 	result, last := c.pending, c.last
 	done, err := d.chores.result(ctx, c.pending, func(ctx context.Context) (err error) {
 		*result, err = d.look(ctx, u.original(), s, last)
-		result.mayGuard = last.mayGuard
 		if s.Name == "" {
 			return err
 		}

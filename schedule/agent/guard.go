@@ -4,30 +4,18 @@ import (
 	"context"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // guard passes the result of a look at a loaded unit to the Runner, for the starts that systemd makes by itself.
-// Below level.SafeDefaults the unit gets no guard: after a downgrade, no agent would keep it current.
 func (m *marks) guard(ctx context.Context, u record.Unit, l *dataLook) error {
 	if m.marker == nil || l.fault.Unreadable {
 		return nil
 	}
-	if !l.mayGuard && !m.alone {
-		clusterLevel, err := m.registry.Level(ctx)
-		if err != nil {
-			return err
-		}
-		l.mayGuard = clusterLevel >= level.SafeDefaults
-	}
-	var volumes []unit.Volume
-	if l.mayGuard || m.alone {
-		takesAnyFiles := func(v unit.Volume) bool { return epoch.IsOpen(l.epochs[v.Name]) && l.fault.Volume != v.Name }
-		volumes = slices.DeleteFunc(slices.Clone(u.Profile.Volumes), takesAnyFiles)
-	}
+	takesAnyFiles := func(v unit.Volume) bool { return epoch.IsOpen(l.epochs[v.Name]) && l.fault.Volume != v.Name }
+	volumes := slices.DeleteFunc(slices.Clone(u.Profile.Volumes), takesAnyFiles)
 	isRight := func(v unit.Volume) bool { return m.compare(ctx, v, l.epochs[v.Name]).Volume == "" }
 	return m.marker.GuardVolumes(ctx, unit.Unit{Name: u.Name, File: u.File}, volumes, isRight)
 }

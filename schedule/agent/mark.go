@@ -44,7 +44,6 @@ type dataLook struct {
 	fault      stored.DataFault
 	unattached stored.DataFault // result of attach
 	isDoubtful bool             // the start of the unit may end the fault
-	mayGuard   bool             // see guard
 }
 
 // look reads the store only if the last look was incomplete, or a volume differs from it. After an error, the

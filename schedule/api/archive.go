@@ -63,7 +63,7 @@ func (b watchedBody) Close() error {
 func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error {
 	resp, err := c.transfer(ctx, http.MethodGet, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, nil)
 	if err != nil {
-		return explainArchive(err)
+		return err
 	}
 	defer resp.Body.Close()
 	if _, err := io.Copy(w, resp.Body); err != nil {
@@ -86,7 +86,7 @@ func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.
 func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, _ error) {
 	resp, err := c.transfer(ctx, http.MethodPut, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, r)
 	if err != nil {
-		return "", explainArchive(err)
+		return "", err
 	}
 	defer resp.Body.Close()
 	var result importResult
@@ -103,16 +103,9 @@ func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.
 func (c *Client) CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error {
 	resp, err := c.transfer(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, r)
 	if err != nil {
-		return explainArchive(err)
+		return err
 	}
 	return resp.Body.Close()
-}
-
-func explainArchive(err error) error {
-	if isUnknownRoute(err) {
-		return fmt.Errorf("a machine is too old to export or import volumes, upgrade it: %w", errors.ErrUnsupported)
-	}
-	return err
 }
 
 // archiveFailure returns the error for the client.

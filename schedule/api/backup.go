@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -33,9 +31,6 @@ func (c *Client) BackupChanges(ctx context.Context, report func(step string)) er
 func (c *Client) backUp(ctx context.Context, withTests bool, report func(step string)) error {
 	var started startedBackup
 	err := c.do(ctx, http.MethodPost, "backup", url.Values{"test": {strconv.FormatBool(withTests)}}, nil, &started)
-	if isUnknownRoute(err) {
-		return fmt.Errorf("the server is too old to start a backup; upgrade it, or run \"strake backup --now\" there: %w", errors.ErrUnsupported)
-	}
 	if err != nil {
 		return err
 	}

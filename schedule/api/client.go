@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -254,16 +255,11 @@ func (c *Client) Rollouts(ctx context.Context) ([]Rollout, error) {
 	return get[[]Rollout](ctx, c, "rollouts", nil)
 }
 
-// Undo takes back the last rollout of a unit. From cluster level 7 on, the application of the unit goes back as a
-// whole, and the result says what else changes. A retry is safe. An error with the code 400 or 409 has changed nothing,
-// and may match record.ErrDowngrade.
-//
-// A server of version 0.4.0 ignores q, so ask for a dry run only from level 7 on.
+// Undo takes back the last rollout of a unit. The application of the unit goes back as a whole, and the result says
+// what else changes. A retry is safe. An error with the code 400 or 409 has changed nothing, and may match
+// record.ErrDowngrade.
 func (c *Client) Undo(ctx context.Context, name string, q record.UndoRequest) (result record.UndoResult, err error) {
 	err = c.postSlowly(ctx, unitPath(name)+"/rollout", q, &result)
-	if errors.Is(err, io.EOF) && !errors.As(err, new(*url.Error)) { // that server sends no body
-		err = nil
-	}
 	return result, err
 }
 
@@ -441,8 +437,14 @@ func (c *Client) requestAt(ctx context.Context, base, method, path string, query
 	defer resp.Body.Close()
 	e := decodeError(resp)
 	c.outage.Store(strings.HasPrefix(e.Message, storeUnavailable))
+	if isUnknownRoute(e) && !routesOfFleet.MatchString(path) {
+		return nil, fmt.Errorf("the server is too old for this request, upgrade it: %w", e)
+	}
 	return nil, e
 }
+
+// routesOfFleet matches the routes that fleet 1.0 has, too. If one is unknown, the endpoint is wrong.
+var routesOfFleet = regexp.MustCompile(`^(machines|state|units|units/[^/]*)$`)
 
 // maxErrorText is the maximum length of an error text that is not JSON, in bytes.
 const maxErrorText = 500

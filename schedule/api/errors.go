@@ -53,12 +53,14 @@ func (e *Error) Unwrap() error {
 	return flagtext.Errorf("{HTTP status|googleapi: Error} %d: {%[2]s|%[3]s}", e.Code, cmp.Or(e.PlainMessage, e.Message), e.Message)
 }
 
-// Is matches [ErrNotFound] and [ErrConflict]. An error with code 404 also matches record.ErrMachineNotFound if it is
-// about a machine, and registry.ErrUnitNotFound otherwise.
+// Is matches [ErrNotFound] and [ErrConflict], and [errors.ErrUnsupported] if the server lacks the route. An error with
+// code 404 also matches record.ErrMachineNotFound if it is about a machine, and registry.ErrUnitNotFound otherwise.
 func (e *Error) Is(target error) bool {
 	switch target {
 	case ErrNotFound:
 		return e.Reason == reasonNotFound || e.Code == http.StatusNotFound && !isUnknownRoute(e)
+	case errors.ErrUnsupported:
+		return isUnknownRoute(e)
 	case ErrConflict:
 		return e.Reason == reasonConflict || e.Code == http.StatusConflict
 	case record.ErrMachineNotFound:

@@ -131,9 +131,6 @@ func (c *Client) Exec(ctx context.Context, machineID, name string, e Exec) (stat
 	silence := time.AfterFunc(execSilence, func() { cancel(errors.New("the server is silent")) })
 	defer silence.Stop()
 	resp, err := c.request(ctx, http.MethodPost, unitPath(name)+"/exec", url.Values{"machineID": {machineID}}, duplexBody{body})
-	if isUnknownRoute(err) {
-		err = fmt.Errorf("a machine is too old to run commands, upgrade it: %w", errors.ErrUnsupported)
-	}
 	if err != nil {
 		return 0, err
 	}

@@ -49,7 +49,7 @@ type loadResults struct {
 func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageOptions) ([]LoadResult, error) {
 	resp, err := c.transfer(ctx, http.MethodPost, loadedPath, url.Values{"add": {strconv.FormatBool(o.Add)}}, archive)
 	if err != nil {
-		return nil, explainLoaded(err)
+		return nil, err
 	}
 	defer resp.Body.Close()
 	var results loadResults
@@ -59,25 +59,15 @@ func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageO
 	return results.Images, nil
 }
 
-// LoadedImages returns the loaded images, sorted by name. A server that is too old has none.
+// LoadedImages returns the loaded images, sorted by name. fleet 1.0 has none.
 func (c *Client) LoadedImages(ctx context.Context) ([]record.LoadedImage, error) {
 	list, err := get[loadedList](ctx, c, loadedPath, nil)
-	if isUnknownRoute(err) {
-		return nil, nil
-	}
-	return list.Images, err
+	return list.Images, ignoreUnknownRoute(err)
 }
 
 // RemoveLoadedImage forgets the name of a loaded image. Units keep their image.
 func (c *Client) RemoveLoadedImage(ctx context.Context, name string) error {
-	return explainLoaded(c.do(ctx, http.MethodDelete, loadedPath, url.Values{"name": {name}}, nil, nil))
-}
-
-func explainLoaded(err error) error {
-	if isUnknownRoute(err) {
-		return fmt.Errorf("a machine is too old to load images, upgrade it: %w", errors.ErrUnsupported)
-	}
-	return err
+	return c.do(ctx, http.MethodDelete, loadedPath, url.Values{"name": {name}}, nil, nil)
 }
 
 func (s *Server) listLoadedImages(w http.ResponseWriter, r *http.Request, _ string) error {

@@ -124,8 +124,8 @@ func (s *Server) undoRollout(w http.ResponseWriter, r *http.Request, name string
 	return sendJSON(w, http.StatusAccepted, result)
 }
 
-// awaitRollouts gives the engine time to request the rollouts of a release. A client that knows no releases waits
-// only for these, and would take the end of the earlier ones for the end of the undo.
+// awaitRollouts gives the engine time to request the rollouts of a release. A caller that waits
+// only for the rollouts would otherwise take the end of the earlier ones for the end of the undo.
 func (s *Server) awaitRollouts(ctx context.Context, committed record.Release) {
 	ctx, cancel := context.WithTimeout(ctx, undoPatience)
 	defer cancel()

@@ -27,9 +27,6 @@ type PointList struct {
 // server is too old, the error matches [errors.ErrUnsupported].
 func (c *Client) RecoveryPoints(ctx context.Context, volume, machineID string) (PointList, error) {
 	list, err := get[PointList](ctx, c, "points", url.Values{"volume": {volume}, "machineID": {machineID}})
-	if isUnknownRoute(err) {
-		err = fmt.Errorf("the server is too old to list recovery points, upgrade it: %w", errors.ErrUnsupported)
-	}
 	return list, err
 }
 

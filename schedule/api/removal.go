@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
 	"time"
@@ -18,13 +16,10 @@ type removalList struct {
 	Removals []record.Removal `json:"removals"`
 }
 
-// Remains lists what the cluster has of an application, which may be destroyed already. It needs cluster level 7. If the
+// Remains lists what the cluster has of an application, which may be destroyed already. If the
 // server is too old, the error matches [errors.ErrUnsupported].
 func (c *Client) Remains(ctx context.Context, application record.ApplicationName) (record.Remains, error) {
 	all, err := get[record.Remains](ctx, c, "remains", url.Values{"application": {string(application)}})
-	if isUnknownRoute(err) {
-		err = fmt.Errorf("the server is too old to delete data, upgrade it: %w", errors.ErrUnsupported)
-	}
 	return all, err
 }
 

@@ -94,7 +94,7 @@ func statusOf(o status.Overview) Status {
 func (s *Server) statusOf(o status.Overview, level int, rebalancing bool) (Status, error) {
 	status := statusOf(o)
 	status.Level, status.Rebalancing = level, rebalancing
-	status.GuardsData = s.reg.GuardsData(level)
+	status.GuardsData = s.reg.GuardsData()
 	err := status.addDrains(o, s.cfg.Schedule)
 	return status, err
 }

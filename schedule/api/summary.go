@@ -20,14 +20,10 @@ type Summary struct {
 	FromRecords bool `json:"fromRecords,omitempty"`
 }
 
-// Summary returns the rows and the findings of one moment. It can take as long as [Client.Findings]. A server of version
-// 0.4.0 sends no Applications. If the server has no findings either, the error matches [errors.ErrUnsupported].
+// Summary returns the rows and the findings of one moment. It can take as long as [Client.Findings]. With fleet 1.0,
+// the error matches [errors.ErrUnsupported].
 func (c *Client) Summary(ctx context.Context) (Summary, error) {
-	if s, err := get[Summary](ctx, c, "summary", nil); !isUnknownRoute(err) {
-		return s, err
-	}
-	findings, err := c.Findings(ctx)
-	return Summary{Findings: findings}, err
+	return get[Summary](ctx, c, "summary", nil)
 }
 
 func (s *Server) getSummary(w http.ResponseWriter, r *http.Request, _ string) error {

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -21,9 +20,6 @@ type volumeList struct {
 // them, the error matches [errors.ErrUnsupported].
 func (c *Client) Volumes(ctx context.Context) ([]record.Volume, error) {
 	list, err := get[volumeList](ctx, c, "volumes", nil)
-	if isUnknownRoute(err) {
-		err = fmt.Errorf("the server keeps no records of volumes, upgrade it: %w", errors.ErrUnsupported)
-	}
 	return list.Volumes, err
 }
 

@@ -219,6 +219,6 @@ func TestAPlanRefusesAClusterBeforeTheLastRelease(t *testing.T) {
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 		w.ok(err)
 		defer w.client.Close()
-		w.want(w.planned(next), ".*the cluster has level 5, .* upgrade all machines to version 0.4.0 first")
+		w.want(w.planned(next), ".*the cluster has level 5, .* upgrade all machines to version 0.5.0 first")
 	})
 }

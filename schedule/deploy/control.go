@@ -162,9 +162,6 @@ func (ct *control) planStart() (launch, load unitList, _ error) {
 	isIdle := ct.findIdle()
 	for _, s := range ct.selections {
 		units := ct.unitsOf(s)
-		if err := ct.checkTriggers(units); err != nil {
-			return nil, nil, err
-		}
 		hasStoppedTrigger := slices.ContainsFunc(units, func(u record.Unit) bool { return isTrigger(u.Name) && !isLaunched(u) })
 		isOneService := s.Kind == KindUnit || s.Kind == KindService
 		runsNow := isOneService && !hasStoppedTrigger
@@ -201,17 +198,6 @@ func (ct *control) findIdle() map[string]bool {
 		}
 	}
 	return isIdle
-}
-
-// checkTriggers fails if the server hides which unit a timer starts, as version 0.4.0 does. That job would run at once.
-func (ct *control) checkTriggers(units unitList) error {
-	isUnknown := func(l unit.Link) bool { return l.Key == "Unit" && unit.CheckName(l.Name) != nil }
-	for _, u := range units {
-		if ct.isHidden && len(units) > 1 && slices.ContainsFunc(u.Profile.Needs, isUnknown) {
-			return fmt.Errorf("this server tells only the role admin which unit %s starts: name each unit", u.Name)
-		}
-	}
-	return nil
 }
 
 // stoppedDependencies returns the stopped services that some services need, directly or not.

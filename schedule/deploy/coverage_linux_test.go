@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
@@ -377,17 +376,6 @@ func TestApplicationsOnOneNetworkKeepTheirDataApart(t *testing.T) {
 		p.ok(err)
 		p.wantAllRows()
 		p.want(p.coverages(), "pages in the pool, rows in the pool")
-	})
-}
-
-func TestAMixedClusterSavesNothingInPlaceAndSaysSo(t *testing.T) {
-	simulatePools(t, func(p *pools) {
-		p.guardData().Store(level.SafeDefaults - 1)
-		p.deploy(folderOf(db, container("rows:/rows")))
-		p.setIdle(true)
-		p.enableBackups()
-		p.want(p.backUp(), `volume rows: .* needs cluster level 7: upgrade all machines first`)
-		p.want(fmt.Sprint(p.coverages(), p.uploaded()), `rows in place\[\]`)
 	})
 }
 

@@ -14,7 +14,7 @@ import (
 // This file answers questions about the past releases of an application.
 
 // Releases returns the kept releases of an application, oldest first. For an unknown name, the error matches
-// [ErrNoApplication] and suggests a similar one. Releases also fails while the cluster is below level 7.
+// [ErrNoApplication] and suggests a similar one.
 func Releases(ctx context.Context, client *api.Client, application string) (record.Releases, error) {
 	name := record.ApplicationName(application)
 	all, errList := client.Releases(ctx, name)
@@ -25,7 +25,7 @@ func Releases(ctx context.Context, client *api.Client, application string) (reco
 	if err != nil {
 		return nil, fmt.Errorf("read the status: %w", err)
 	}
-	if err := level.CheckReleases(s.Level); err != nil { // an earlier server does not even know the route
+	if err := level.CheckBase(s.Level); err != nil { // an earlier server does not even know the route
 		return nil, err
 	}
 	if errList != nil && name != "" {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/unit"
 )
@@ -14,9 +13,6 @@ import (
 
 // findRunningChecks is a part of step 3. A service whose machine gives no answer stays as it is.
 func (cp *completer) findRunningChecks(ctx context.Context, running []unit.Unit) {
-	if cp.status.Level < level.SafeDefaults {
-		return
-	}
 	checks, _ := askAll(running, func(u unit.Unit) ([]string, error) {
 		return cp.askCheck(ctx, cp.cluster.stored(u.Name).Machine, u)
 	})
@@ -25,9 +21,6 @@ func (cp *completer) findRunningChecks(ctx context.Context, running []unit.Unit)
 
 // findNextChecks is a part of step 4. It follows prepare, which has brought the images to a machine.
 func (cp *completer) findNextChecks(ctx context.Context, changed []unit.Unit, explain func(name string, err error) error) error {
-	if cp.status.Level < level.SafeDefaults {
-		return nil
-	}
 	checks, err := askAll(changed, func(u unit.Unit) ([]string, error) {
 		u.File = cp.complete(u.Name, u.File)
 		settings, err := cp.findNextCheck(ctx, u)

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/solewriter"
 )
@@ -30,11 +29,9 @@ func (w *world) missingLeases() (subjects []string) {
 func TestTheOnlyWriterOfANetworkVolumeNeverRunsTwice(t *testing.T) {
 	const name = "web.container"
 	simulate(t, func(w *world) {
-		clusterLevel := w.guardData()
-		clusterLevel.Store(level.SafeDefaults - 1) // so the unit has no lease yet
 		w.heals = true
 		w.enableServices(nil)
-		w.deploy(onNFS(name, ""))
+		w.deploy(onNFS(name, "")) // under fleetd, so the unit has no lease yet
 		w.want(w.missingLeases(), `\[web.container\]`)
 
 		w.deploy(onNFS(name, "[Container]\nEnvironment=V=2"))
@@ -46,7 +43,7 @@ func TestTheOnlyWriterOfANetworkVolumeNeverRunsTwice(t *testing.T) {
 		w.want(w.where(name), "m[23]")
 		w.setBroken("m1", false)
 
-		clusterLevel.Store(level.SafeDefaults)
+		w.guardData()
 		plan, err := w.planFor(onNFS(name, "[Container]\nEnvironment=V=2"))
 		w.ok(err)
 		w.want(plan.Warnings, `.*line 3: it writes the network volume systemd-files, so it gets AtMostOnce=yes.*`)

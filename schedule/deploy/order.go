@@ -3,7 +3,6 @@ package deploy
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/planned"
@@ -47,7 +46,7 @@ func (p *Plan) chooseOrders(c cluster, units []record.Unit, status api.Status) {
 			return u.Name != next.Name && record.SiteOwner(u.Name) == record.SiteOwner(next.Name) && runs
 		}
 		switch {
-		case status.Level >= level.StandIns && planned.OnlyReroutes(next.Name, old.File, next.File):
+		case planned.OnlyReroutes(next.Name, old.File, next.File):
 			p.Changes[i].Order.KeepsRunning = true
 		case old.Options.Routes == nil, old.Global(), !status.Units[next.Name].Verdict.OK, slices.ContainsFunc(units, isSibling):
 		default:
@@ -67,7 +66,7 @@ func orderOf(old, next record.Unit, group, all []record.Unit, status api.Status)
 		obstacle = "the cluster has one machine"
 	}
 	isContainer := unit.Name(next.Name).Suffix() == ".container"
-	if obstacle != "" && isContainer && status.Level >= level.StandIns {
+	if obstacle != "" && isContainer {
 		obstacle = ""
 		if err := standin.Check(old, next); err != nil {
 			obstacle = err.Error()

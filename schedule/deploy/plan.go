@@ -325,7 +325,7 @@ func (p *Plan) order(c cluster, units []record.Unit) {
 //
 // Each further application of the plan then gets a release of its own, as the guest of a changed network does. Units
 // without an application get their changes one by one, and only a failed rollout goes back. After an error, a new
-// plan has the remaining changes. The same holds below cluster level 7.
+// plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if p.Rollback != nil {
 		return p.rollBack(ctx, c, o)

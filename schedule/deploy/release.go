@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
@@ -63,7 +62,7 @@ type releasePlan struct {
 func (p *Plan) planReleases(ctx context.Context, client *api.Client, cause record.ReleaseCause, commit string) error {
 	p.releases = map[record.ApplicationName]releasePlan{}
 	for _, application := range p.applicationsInOrder() {
-		if application == "" || p.before.status.Level < level.Releases {
+		if application == "" {
 			continue
 		}
 		all, err := client.Releases(ctx, application)

@@ -35,7 +35,7 @@ type RemovalError struct {
 
 func (e *RemovalError) Error() string { return e.Machine + " has not deleted all: " + e.Reason }
 
-// NewRemovalPlan also takes an application that is destroyed already. It changes nothing, and needs cluster level 7. If the
+// NewRemovalPlan also takes an application that is destroyed already. It changes nothing. If the
 // cluster knows nothing of that name, the error matches [ErrNoApplication]. For a day after a removal, the plan is empty instead.
 func NewRemovalPlan(ctx context.Context, client *api.Client, application string) (*RemovalPlan, error) {
 	name := record.ApplicationName(application)

@@ -263,8 +263,8 @@ func TestARemovalDeletesNothingThatThePlanLacks(t *testing.T) {
 		p.want(err, ".*no data was deleted, because the plan lacks the volume shop_log.*")
 		p.want(p.records(), `\[shop_data on m1 shop_log on m1\]`)
 
-		clusterLevel.Store(level.Base)
+		clusterLevel.Store(level.Base - 1)
 		_, err = deploy.NewRemovalPlan(p.Context(), p.client, "shop")
-		p.want(err, ".*the cluster needs level 7.*")
+		p.want(err, ".*this version needs level 7.*")
 	})
 }

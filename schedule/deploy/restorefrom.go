@@ -60,15 +60,12 @@ type ReplacedVolume struct {
 	IsPooled bool
 }
 
-// NewRestorePlan pairs the volumes whose names differ only in the name of their application. It changes nothing, and
-// needs cluster level 7. The error may match [ErrNoApplication] or [ErrNoCommonVolume].
+// NewRestorePlan pairs the volumes whose names differ only in the name of their application. It changes nothing.
+// The error may match [ErrNoApplication] or [ErrNoCommonVolume].
 func NewRestorePlan(ctx context.Context, client *api.Client, application string, source DataSource) (*RestorePlan, error) {
 	p := &RestorePlan{Application: record.ApplicationName(application), From: record.ApplicationName(source.Application)}
 	c, err := readForPlan(ctx, client)
 	if err != nil {
-		return nil, err
-	}
-	if err := layout.AllowsRestoreFrom(c.status.Level); err != nil { // an earlier server would take the application's own backup
 		return nil, err
 	}
 	groups, err := client.VolumeGroups(ctx)

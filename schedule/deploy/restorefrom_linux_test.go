@@ -300,7 +300,7 @@ func TestThePlanOfARestoreNamesOtherPasswordsAndRefusesMistakes(t *testing.T) {
 		p.locked(func() { p.allowsTornVolumes = true })
 		p.openApplication("shop", environment("shop", "m1", "", "staging_data:/peek:ro"))
 		p.want(refusal("staging", "shop"), ".*The source is only read.*")
-		clusterLevel.Store(level.Base)
-		p.want(refusal("staging", "shop"), ".*needs cluster level 7.*")
+		clusterLevel.Store(level.Base - 1)
+		p.want(refusal("staging", "shop"), ".*this version needs level 7.*")
 	})
 }

@@ -120,25 +120,20 @@ func TestAnUndoOfTheDataNeverBringsTheBadVersionBack(t *testing.T) {
 		"after a rollback":            func(p *pools) error { return p.rollBack(deploy.RollbackOptions{}) },
 		"after the undo of a rollout": func(p *pools) error { return p.undoRollouts("web.service") },
 	} {
-		for _, clusterLevel := range []int64{level.Base, level.Releases} {
-			if clusterLevel == level.Base && name == "after a rollback" {
-				continue
-			}
-			t.Run(fmt.Sprint(name, " at level ", clusterLevel), func(t *testing.T) {
-				simulatePools(t, func(p *pools) {
-					p.guardData().Store(clusterLevel)
-					old := version("Copies=1", "")
-					p.openShop(old)
-					rows := p.acknowledged("rows")
-					p.deploy(version("Copies=1", "Migrates=rows"))
-					p.ok(goBack(p))
-					time.Sleep(time.Minute)
-					p.want(p.points(), `\[before-update before-update\]`)
-					p.ok(p.undo(""))
-					p.wantUndone(old, rows)
-				})
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.guardData().Store(level.Base)
+				old := version("Copies=1", "")
+				p.openShop(old)
+				rows := p.acknowledged("rows")
+				p.deploy(version("Copies=1", "Migrates=rows"))
+				p.ok(goBack(p))
+				time.Sleep(time.Minute)
+				p.want(p.points(), `\[before-update before-update\]`)
+				p.ok(p.undo(""))
+				p.wantUndone(old, rows)
 			})
-		}
+		})
 	}
 }
 
@@ -162,13 +157,12 @@ func TestAnUndoOfTheDataTakesBackOneDeploy(t *testing.T) {
 
 func TestAPointFromBeforeTheReleasesIsUndoneWithItsTemplate(t *testing.T) {
 	simulatePools(t, func(p *pools) {
-		clusterLevel := p.guardData()
-		clusterLevel.Store(level.Base)
+		p.guardData().Store(level.Base)
 		p.openShop(shopWith("Copies=1") + webRunning("/good"))
 		p.scaleTo("web=2")
 		time.Sleep(time.Minute)
 		p.deploy(shopWith("Copies=1") + webRunning("/bad") + "[X-Model]\nMigrates=rows\n")
-		clusterLevel.Store(level.Releases)
+		p.forgetReleases()
 		time.Sleep(time.Minute)
 		p.ok(p.undo(""))
 		p.want(p.releases(), "1 observed succeeded, 2 rollback succeeded")

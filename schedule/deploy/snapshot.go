@@ -77,7 +77,7 @@ func (c *cluster) readUnits(ctx context.Context, client *api.Client) error {
 	return nil
 }
 
-// readForPlan reads the whole snapshot. It refuses a cluster that is older than version 0.4.0.
+// readForPlan reads the whole snapshot. It refuses a cluster that is older than version 0.5.0.
 func readForPlan(ctx context.Context, client *api.Client) (cluster, error) {
 	status, err := client.Status(ctx) // first: the server refuses a plan that has seen an earlier release than its units
 	if err != nil {

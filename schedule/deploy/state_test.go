@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
@@ -138,8 +137,6 @@ func TestStateBindsNoUnitThatOptsOutAndNoneUnderFleetd(t *testing.T) {
 func TestAnUpgradeRecordsStateWhereItsUnitRuns(t *testing.T) {
 	const instance = "[Service]\nExecStart=/node\nStateDirectory=node\n[Unit]\nRequires=network.target\n"
 	simulate(t, func(w *world) {
-		clusterLevel := w.guardData()
-		clusterLevel.Store(level.SafeDefaults - 1)
 		folder := ledger(keepsState, "") + "-- node@1.service --\n" + instance + "[X-Fleet]\nPrefer=hostname=m2\n" +
 			"-- node@2.service --\n" + instance + "[X-Fleet]\nPrefer=hostname=m3\n"
 		w.deploy(folder)
@@ -147,7 +144,7 @@ func TestAnUpgradeRecordsStateWhereItsUnitRuns(t *testing.T) {
 		w.want(w.records(), `\[\]`)
 		starts := w.countStarts()
 
-		clusterLevel.Store(level.SafeDefaults)
+		w.guardData()
 		time.Sleep(5 * time.Second)
 		w.want(w.records(), `\[/var/lib/ledger on m1 /var/lib/node on m2 /var/lib/node on m3\]`)
 		w.want(w.emptyAndReopen("m1", "ledger.service"), "m1")

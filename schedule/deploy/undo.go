@@ -40,8 +40,8 @@ type Undo struct {
 	skipped  []error
 }
 
-// NewUndo plans the undo for the named units. A unit gets its previous file alone if it has no application, if the
-// cluster is below level 7, or if its rollout is older than the releases.
+// NewUndo plans the undo for the named units. A unit gets its previous file alone if it has no application,
+// or if its rollout is older than the releases.
 func NewUndo(ctx context.Context, c *api.Client, names []string) (*Undo, error) {
 	status, errStatus := c.Status(ctx)
 	rollouts, errRollouts := c.Rollouts(ctx)
@@ -54,7 +54,7 @@ func NewUndo(ctx context.Context, c *api.Client, names []string) (*Undo, error) 
 		u.rollouts[r.Unit] = r
 	}
 	applicationOf := map[string]record.ApplicationName{}
-	if status.Level >= level.Releases {
+	if status.Level >= level.Base { // fleet 1.0 has no releases
 		for _, stored := range units {
 			applicationOf[stored.Name] = stored.Application
 		}

@@ -3,11 +3,13 @@ package deploy_test
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -135,22 +137,30 @@ func TestAnUndoRefusesADowngradeUnlessItIsAccepted(t *testing.T) {
 	})
 }
 
-func TestARolloutFromBeforeTheReleasesIsUndoneOnce(t *testing.T) {
-	for name, atUndo := range map[string]int{"during the upgrade": level.Base, "after the upgrade": level.Releases} {
-		t.Run(name, func(t *testing.T) {
-			simulate(t, func(w *world) {
-				clusterLevel := w.guardData()
-				clusterLevel.Store(level.Base)
-				w.deployStackThrice()
-				clusterLevel.Store(int64(atUndo))
-				for range 2 {
-					time.Sleep(time.Minute)
-					w.ok(w.undoRollouts("web.service"))
-					w.want(w.programs("cache.service", "web.service"), "/cache2 /good")
-				}
-			})
-		})
+// forgetReleases leaves the records as version 0.4.0 has written them: no history, and no point that names a release.
+func (w *world) forgetReleases() {
+	w.Helper()
+	_, err := w.store.Delete(w.Context(), recordstore.DefaultPrefix+"applications", kv.DeleteOptions{Recursive: true})
+	w.ok(err)
+	groups, _ := w.store.Get(w.Context(), recordstore.DefaultPrefix+"groups", kv.GetOptions{})
+	ofRelease := regexp.MustCompile(`(,"application":"\w+")?,"(release|by)":\d+`)
+	for _, n := range groups.Node.Nodes {
+		_, err := w.store.Set(w.Context(), n.Key, ofRelease.ReplaceAllString(n.Value, ""), kv.SetOptions{})
+		w.ok(err)
 	}
+}
+
+func TestARolloutFromBeforeTheReleasesIsUndoneOnce(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.guardData()
+		w.deployStackThrice()
+		w.forgetReleases()
+		for range 2 {
+			time.Sleep(time.Minute)
+			w.ok(w.undoRollouts("web.service"))
+			w.want(w.programs("cache.service", "web.service"), "/cache2 /good")
+		}
+	})
 }
 
 func TestAStaleOrRepeatedUndoOfASingleUnitDoesNoHarm(t *testing.T) {

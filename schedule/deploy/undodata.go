@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/release"
@@ -26,7 +25,7 @@ const sameUpdate = time.Hour
 // UndoUpdate brings back the units and the data from before an update, and waits until the units work. The present
 // data becomes kept data. If the update has left points in several groups, they all go back.
 //
-// From cluster level 7 on, the units of one application go back in a release, as with [NewRollbackPlan]. So their
+// The units of one application go back in a release, as with [NewRollbackPlan]. So their
 // secrets go back, too, and the error may be a [*ReleaseError].
 //
 // Of q, it uses Volume, From, Kept and DryRun. Default of Kept: [record.VolumeGroup.UndoPoint]. It asks o.Accept
@@ -84,7 +83,7 @@ func planUndo(ctx context.Context, c *api.Client, restores []VolumeRecovery) (*P
 		return nil, nil
 	}
 	status, err := c.Status(ctx)
-	if err != nil || status.Level < level.Releases || status.Releases[q.Application].Number == 0 {
+	if err != nil || status.Releases[q.Application].Number == 0 {
 		return nil, err
 	}
 	return newRollbackPlan(ctx, c, q)

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -100,13 +99,6 @@ func (p *Plan) warnAboutLosses(c cluster, units []record.Unit) {
 // warnAboutPlacement names the units that may belong together, but will not be placed together.
 func (p *Plan) warnAboutPlacement(units []record.Unit) {
 	c := p.before
-	isStoreOpen := slices.ContainsFunc(c.machines, func(m record.Machine) bool { return m.Facts[label.OpenStoreFact] != "" })
-	for _, u := range units {
-		if isStoreOpen && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
-			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
-				"and so control all machines: upgrade all machines, and apply again"))
-		}
-	}
 	units = layout.FewReplicas(units)
 	l := layout.New(units, c.machines, nil)
 	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return u.DesiredState == record.Inactive })
@@ -142,14 +134,6 @@ func (p *Plan) warnAboutPlacement(units []record.Unit) {
 			}
 		}
 	}
-}
-
-// mayBeRoot reports whether the files give a container neither another user nor a namespace. Its image may.
-func mayBeRoot(u record.Unit) bool {
-	section := unit.Name(u.Name).QuadletSection()
-	user, _, _ := strings.Cut(u.File.Value(section, "User"), ":")
-	namespace := u.File.Value(section, "UserNS") + u.File.Value(section, "UIDMap") + u.Profile.Owner
-	return slices.Contains([]string{"", "0", "root"}, user) && slices.Contains([]string{"", "host", "keep-id"}, namespace)
 }
 
 // mentions reports whether a command names a volume or path, or a part of it.

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/planned"
@@ -32,11 +31,9 @@ type order struct {
 //  5. The unit stops first, and the proxies hold its requests.
 func (r *rollouts) chooseOrder(ctx context.Context, u, f record.Unit, awaited depends.Obstacle) (order, error) {
 	next, _ := u.WithFile(f.File) // r.file has checked it
-	clusterLevel, err := r.reg.Level(ctx)
-	isUpgraded := clusterLevel >= level.StandIns
 	switch {
-	case err != nil, isUpgraded && planned.OnlyReroutes(u.Name, u.File, next.File):
-		return order{}, err
+	case planned.OnlyReroutes(u.Name, u.File, next.File):
+		return order{}, nil
 	case r.hasProvenStandIn(u):
 		return order{message: "the new version serves, and the old one finishes its requests"}, nil
 	}
@@ -49,7 +46,7 @@ func (r *rollouts) chooseOrder(ctx context.Context, u, f record.Unit, awaited de
 	}
 	prefersElsewhere := obstacle == "" && r.layout.Group(u.Name) == nil
 	way := order{move: &elsewhere}
-	if !prefersElsewhere && isUpgraded {
+	if !prefersElsewhere {
 		switch whyNot := r.whyNoStandIn(u, next); {
 		case whyNot == "" && u.Stored.Guest != nil && u.Stored.Guest.Hash == next.Hash: // its move has just ended
 			return order{waits: true, message: u.Rollout.Message}, nil

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
@@ -435,8 +434,7 @@ func (r *rollouts) askRoot(t *siteTrial, b siteBackend) *rootSeries {
 // inquiryOf chooses the machines that the leader asks if it gets no response from a backend.
 func (r *rollouts) inquiryOf(b siteBackend) sitecheck.Inquiry {
 	q := sitecheck.Inquiry{Probe: sitecheck.Probe{Site: b.site, Backend: b.addr, Limit: sitecheck.Timeout}}
-	clusterLevel, _ := r.reg.Level(r.sites.ctx) // after an error, the leader decides alone
-	if b.machine == r.sites.self || clusterLevel < level.SafeDefaults {
+	if b.machine == r.sites.self {
 		return q
 	}
 	q.Host = b.machine

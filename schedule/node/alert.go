@@ -56,7 +56,7 @@ func (c *Client) Alerts(ctx context.Context) (AlertConfig, error) {
 }
 
 // SetAlerts replaces the receiver of the cluster. Without URL and Command, it turns the alerts off. The setting is
-// encrypted, and machines that join and a restored cluster have it. It needs cluster level 7.
+// encrypted, and machines that join and a restored cluster have it.
 //
 // A new URL or Command first gets a test message from this process. If that fails, nothing changes.
 func (c *Client) SetAlerts(ctx context.Context, a AlertConfig) error {
@@ -66,9 +66,8 @@ func (c *Client) SetAlerts(ctx context.Context, a AlertConfig) error {
 	if err := c.refresh(ctx); err != nil {
 		return err
 	}
-	if now := c.id.Level(); now < level.SafeDefaults {
-		const format = "this setting needs cluster level %d, and the cluster has %d: upgrade all machines, or set alert in %s"
-		return fmt.Errorf(format, level.SafeDefaults, now, configFile)
+	if err := level.CheckBase(c.id.Level()); err != nil {
+		return err
 	}
 	old, err := c.Alerts(ctx)
 	if err != nil {
@@ -117,7 +116,6 @@ func (n *Node) newAlerter() *alert.Watcher {
 		MachineID:    n.id.Self().ID,
 		MachineName:  n.id.Self().Name,
 		Registry:     n.registry,
-		Level:        n.id.Level,
 		SettingsFile: filepath.Join(n.cfg.Dir, "alert-receiver"),
 		SecretKey:    n.id.Secret(),
 		Store:        n.Store(),

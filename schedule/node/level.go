@@ -9,10 +9,10 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 )
 
-// awaitBaseLevel is the one gate between this version and those before 0.4.0. It fails only if ctx ends.
+// awaitBaseLevel is the one gate between this version and those before 0.5.0. It fails only if ctx ends.
 //
 // Below level.Base, the node runs only its store, and fleet's API answers with status 503. The level rises when all
-// machines run 0.4.0 or later. A node knows its level without a quorum, so it waits only in such an old cluster.
+// machines run 0.5.0 or later. A node knows its level without a quorum, so it waits only in such an old cluster.
 func (n *Node) awaitBaseLevel(ctx context.Context) error {
 	return wait.Until(ctx, func() error {
 		err := level.CheckBase(n.id.Level())

@@ -14,14 +14,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/clustertest"
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 )
 
 // withLevel returns a list of machines with another cluster level.
@@ -32,7 +29,7 @@ func withLevel(list []byte, clusterLevel string) []byte {
 	return must(json.Marshal(fields))
 }
 
-// lowerLevel stops all machines of a cluster, and leaves the list of machines as version 0.3.0 does. The first machine is
+// lowerLevel stops all machines of a cluster, and leaves the list of machines as version 0.4.0 does. The first machine is
 // the only member of the store.
 func lowerLevel(t testing.TB, nodes []*node.Node, configs []node.Config) {
 	const key = "/_cluster/machines"
@@ -42,18 +39,18 @@ func lowerLevel(t testing.TB, nodes []*node.Node, configs []node.Config) {
 	time.Sleep(wait.UntilBeat(time.Second) + 100*time.Millisecond) // the next check of the member would restore the level
 	store := nodes[0].Store()
 	list := must(store.Get(t.Context(), key, kv.GetOptions{})).Node.Value
-	must(store.Set(t.Context(), key, string(withLevel([]byte(list), "5")), kv.SetOptions{}))
+	must(store.Set(t.Context(), key, string(withLevel([]byte(list), "6")), kv.SetOptions{}))
 	check(nodes[0].Close(limited(t)))
 	for _, cfg := range configs {
 		file := filepath.Join(cfg.Dir, "machines.json")
-		check(os.WriteFile(file, withLevel(must(os.ReadFile(file)), "5"), 0o600))
+		check(os.WriteFile(file, withLevel(must(os.ReadFile(file)), "6"), 0o600))
 	}
 }
 
 func TestAnOldClusterRunsOnlyItsStoreUntilItsLevelRises(t *testing.T) {
 	t.Parallel()
 	clustertest.Run(t, func(t testing.TB) {
-		const way = "the cluster has level 5, and this version needs level 6: upgrade all machines to version 0.4.0 first"
+		const way = "the cluster has level 6, and this version needs level 7: upgrade all machines to version 0.5.0 first"
 		first, second := config(t, "a"), config(t, "b")
 		first.Members = 1
 		a := start(t, first, nil)
@@ -61,7 +58,7 @@ func TestAnOldClusterRunsOnlyItsStoreUntilItsLevelRises(t *testing.T) {
 		deployWeb(t, a, "")
 		lowerLevel(t, []*node.Node{a, b}, []node.Config{first, second})
 
-		a = open(t, first) // like a machine of 0.3.0, b offers no higher level
+		a = open(t, first) // like a machine of 0.4.0, b offers no higher level
 		time.Sleep(time.Minute)
 		wantError(t, a.Ready(limited(t)), way)
 		err := a.Fleet().DestroyUnit(t.Context(), "web.service")
@@ -81,17 +78,6 @@ func TestAnOldClusterRunsOnlyItsStoreUntilItsLevelRises(t *testing.T) {
 	})
 }
 
-func TestAnUpgradeWaitsForDataInMemory(t *testing.T) {
-	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
-		a := start(t, config(t, "a"), nil)
-		state := unit.State{Hash: container("notes").Hash(), Active: "active", Warning: "./data is in memory", WarningCode: code.DataInMemory}
-		check(node.RegistryOf(a.Client).PublishState(t.Context(), record.UnitState{Unit: "notes.container", Machine: "b", State: state}, time.Hour))
-		_, err := a.Upgrade(limited(t), []byte("program"), node.UpgradeOptions{})
-		wantError(t, err, "Nothing has changed. To move it to disk, run: fleetctl restart notes.container")
-	})
-}
-
 func TestAJoinRefusesAClusterWithoutTheCheckOfTheNetwork(t *testing.T) {
 	t.Parallel()
 	clustertest.Run(t, func(t testing.TB) {
@@ -104,7 +90,7 @@ func TestAJoinRefusesAClusterWithoutTheCheckOfTheNetwork(t *testing.T) {
 		go old.Serve(must(sockets.ListenTLS(t.Context(), address, a.Identity().Server(tls.NoClientCert))))
 		defer old.Close()
 		err := node.Init(t.Context(), second)
-		wantError(t, err, "Upgrade all its machines to version 0.4.0 first")
+		wantError(t, err, "Upgrade all its machines to version 0.5.0 first")
 		if !errors.Is(err, node.ErrTokenUnused) {
 			t.Errorf("got %v, want ErrTokenUnused", err)
 		}

@@ -51,6 +51,7 @@ func (c *Config) checkJoin(ctx context.Context, token trust.Token) (netcheck.Res
 		Local:      c.localAddr(),
 		Ports:      c.Ports.all(),
 		HasOverlay: c.hasOverlay(),
+		BasePath:   rootPath,
 		CheckFirewall: func(flows []firewall.Flow) error {
 			if err := c.checkFirewall(flows); err != nil {
 				return fmt.Errorf("%s on %s: %w", partFirewall, c.Self.Name, err)

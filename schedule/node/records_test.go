@@ -124,7 +124,7 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 		"replace":  public.ReplaceUnit(ctx, "db.container", untied, record.Launched),
 		"roll out": public.RollOut(ctx, "db.container", untied),
 	} {
-		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 6") {
+		if _, invalid := errors.AsType[*record.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 7") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
 	}

@@ -11,11 +11,8 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
@@ -60,7 +57,7 @@ type UpgradeOptions struct {
 }
 
 // Upgrade installs a file as the [Program] of the machines, and returns the cluster's level afterwards.
-// A retry is safe. It changes nothing if the cluster is older than version 0.4.0, or if a unit has its data in memory.
+// A retry is safe. It changes nothing if the cluster is older than version 0.5.0.
 // It takes these steps for each machine that runs another file:
 //
 //  1. Check that all other members of the store are healthy, so that a restart keeps the quorum.
@@ -76,8 +73,8 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 	if len(machines) < len(o.Only) {
 		return cluster.Level{}, errkind.NotFound(flagtext.Errorf("{UpgradeOptions.Only|--only} names a machine that is not in the cluster, see strake status"))
 	}
-	if err := c.checkUpgrade(ctx); err != nil {
-		return cluster.Level{}, err
+	if err := level.CheckBase(c.id.Level()); err != nil {
+		return cluster.Level{}, fmt.Errorf("%w\nNothing has changed. Run \"strake upgrade\" with the program of 0.5.0, and remove the machines that are lost", err)
 	}
 	if o.Done == nil {
 		o.Done = func(trust.Machine, Report, Report) {}
@@ -89,28 +86,6 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 		}
 	}
 	return c.awaitLevel(ctx)
-}
-
-// checkUpgrade returns an error if the cluster still needs version 0.4.0.
-func (c *Client) checkUpgrade(ctx context.Context) error {
-	if err := level.CheckBase(c.id.Level()); err != nil {
-		return fmt.Errorf("%w\nNothing has changed. Run \"strake upgrade\" with the program of 0.4.0, and remove the machines that are lost", err)
-	}
-	states, err := c.registry.States(ctx, "")
-	if err != nil {
-		return err
-	}
-	var inMemory []string
-	for _, s := range states {
-		if s.State.WarningCode == code.DataInMemory {
-			inMemory = distinct.Append(inMemory, s.Unit)
-		}
-	}
-	if inMemory == nil {
-		return nil
-	}
-	const format = "the data of %s is still in memory, and this version would lose it\nNothing has changed. To move it to disk, run: fleetctl restart %s"
-	return fmt.Errorf(format, strings.Join(inMemory, ", "), strings.Join(inMemory, " "))
 }
 
 // awaitLevel gives the cluster a moment to raise its level.

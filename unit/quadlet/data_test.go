@@ -118,17 +118,13 @@ func TestModesAndEmptyFoldersTravel(t *testing.T) {
 
 func TestARecordOfTheFirstFormatIsRefusedAndKeepsItsData(t *testing.T) {
 	b := newBench(t)
-	b.must(quadlet.CheckDir(b.cfg.Dir))
 	b.must(os.CopyFS(b.cfg.Dir, files(`-- notes.container.json --
 {"Main":"notes.service","Containers":["notes.service"],"Shared":null}
 -- notes.container/0123456/data/b --
 mine`)))
-	_, errOpen := quadlet.Open(t.Context(), b.cfg)
-	for _, err := range []error{quadlet.CheckDir(b.cfg.Dir), errOpen} {
-		const want = "with version 0.4.0 on this machine, run: fleetctl restart notes.container"
-		if !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+	const want = "with version 0.4.0 on this machine, run: fleetctl restart notes.container"
+	if _, err := quadlet.Open(t.Context(), b.cfg); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got %v, want %q", err, want)
 	}
 	if text, err := os.ReadFile(filepath.Join(b.cfg.Dir, "notes.container/0123456/data/b")); strings.TrimSpace(string(text)) != "mine" {
 		t.Errorf("got %q, %v, want the file of the container", text, err)

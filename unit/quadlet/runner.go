@@ -177,13 +177,6 @@ func (r *Runner) findUnits(ctx context.Context) error {
 	return err
 }
 
-// CheckDir returns the error with which Open would refuse the units that an earlier Runner has left in a Config.Dir.
-// It changes nothing.
-func CheckDir(dir string) error {
-	_, err := readRecords(dir)
-	return err
-}
-
 // readRecords returns the loaded Quadlet files by name. It refuses a record of format 0: its unit writes its relative
 // folders below dir, and the next Load would delete them.
 func readRecords(dir string) (map[string]*quadlet, error) {

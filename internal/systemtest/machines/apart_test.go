@@ -75,7 +75,7 @@ reason="it stays unhealthy"`)
 
 func TestAnUpgradeHidesValuesAndLeavesTheRestToTheNextApply(t *testing.T) {
 	t.Parallel()
-	release := withRelease(t, lastRelease)
+	release := withTwoReleases(t)
 	s := newSite(t, 1, func(c *machinelab.Config) {
 		release(c)
 		c.Files["/etc/strake.yaml"] = machinelab.File{Content: calm}
@@ -88,7 +88,7 @@ $ chmod 700 /root && ./strake up && ./publish.sh && fleetctl secret set registry
 $ for folder in blog units oci; do fleetctl apply $folder || exit; done; `+starts+` >before && ./leaks.sh
 ^ExecStart=.*s3cret-password
 ^s3cret in /var/lib/containers/storage/db.sql$
-$ new/strake upgrade && strake await-ready
+$ last/strake upgrade && new/strake upgrade && strake await-ready
 $ ./leaks.sh && `+starts+` | cmp - before && for c in blog-agent-1 play-agent plain; do ./ask.sh $c; done
 \Achecked\n(store 200\n){3}\z
 $ eventually strake status

@@ -16,7 +16,7 @@ func TestARollingUpgradeRestartsNothingAndTheNextApplyBringsTheSafeDefaults(t *t
 	t.Parallel()
 	shared := map[string]string{"/mnt/backup": t.TempDir()}
 	const alerts = "alert: {command: 'true'}\n"
-	r := bootRack(t, 3, quickCopies+alerts, withLoopDevices, withRelease(t, lastRelease), func(c *machinelab.Config) { c.Devices = shared })
+	r := bootRack(t, 3, quickCopies+alerts, withLoopDevices, withTwoReleases(t), func(c *machinelab.Config) { c.Devices = shared })
 	r.form()
 	m := r.unpack("defaults.txtar")
 	transcript(t, m, `
@@ -40,8 +40,10 @@ $ eventually ./reach.sh
 	visitors := r.startRequests(client, byName)
 
 	transcript(t, m, `
-$ new/strake upgrade --only m1 && fleetctl apply store && fleetctl apply watch && fleetctl apply books
-^Cluster level: 6$
+$ ! new/strake upgrade
+upgrade all machines to version 0.5.0 first
+$ last/strake upgrade && new/strake upgrade --only m1
+^Cluster level: 7$
 $ new/strake upgrade
 $ eventually strake status
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$

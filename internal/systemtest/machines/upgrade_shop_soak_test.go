@@ -48,7 +48,7 @@ func TestSoakTheShopGoesThroughAnUpgradeAndItsOldBackupsRestore(t *testing.T) {
 	r.form()
 	transcript(t, cluster[0], `
 $ eventually strake status
-^Cluster level: 6$
+^Cluster level: 7$
 $ cp -r /example `+sharedShop+`
 $ strake https --all-machines && `+setOwnCertificate+` && fleetctl apply `+sharedShop+`
 $ strake grant add ci --role admin >/mnt/backup/ci && `+toRepository+`
@@ -86,7 +86,7 @@ $ eventually strake status`)
 	// The machine with the data goes first. It sends its snapshots to the old release, which makes the backup.
 	transcript(t, m, `
 $ new/strake upgrade --only $(hostname)
-^Cluster level: 6$
+^Cluster level: 7$
 $ fleetctl apply `+sharedShop+`
 $ `+withOldGrant(home)+` backup --test
 its restore is tested`)

@@ -35,7 +35,7 @@ $ ETCDCTL_API=3 etcdctl get color && etcdctl ls /runs | wc -l
 \Acolor\nred\n1\n\z`
 	transcript(t, m, `
 $ new/strake upgrade --only m1 && strake status
-^Cluster level: 6$
+^Cluster level: 7$
 $ new/strake upgrade
 $ eventually strake status
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$

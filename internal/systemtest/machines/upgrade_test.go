@@ -17,8 +17,12 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// lastRelease is the commit of version 0.4.0, the only one that this version runs beside.
-const lastRelease = "f2080e28"
+const (
+	// lastRelease is the commit of version 0.5.0, the only one that this version runs beside.
+	lastRelease = "55badb36"
+	// releaseBeforeDefaults is the commit of version 0.4.0. Its units still run after two upgrades.
+	releaseBeforeDefaults = "f2080e28"
+)
 
 // buildRelease returns a program of a commit.
 func buildRelease(commit, name string) ([]byte, error) {
@@ -59,6 +63,18 @@ func withRelease(t *testing.T, commit string) func(*machinelab.Config) {
 	return func(c *machinelab.Config) {
 		c.Programs["/root/new/strake"] = c.Programs["/root/strake"]
 		c.Programs["/root/strake"] = program
+	}
+}
+
+// withTwoReleases makes /root/strake the program of releaseBeforeDefaults, and /root/last/strake that of lastRelease.
+func withTwoReleases(t *testing.T) func(*machinelab.Config) {
+	withLast, withFirst := withRelease(t, lastRelease), withRelease(t, releaseBeforeDefaults)
+	return func(c *machinelab.Config) {
+		present := c.Programs["/root/strake"]
+		withLast(c)
+		c.Programs["/root/last/strake"] = c.Programs["/root/strake"]
+		c.Programs["/root/strake"] = present
+		withFirst(c)
 	}
 }
 
@@ -120,22 +136,15 @@ func (s *site) startLoad() (check func()) {
 func TestTheLastReleaseUpgradesUnderWrites(t *testing.T) {
 	s, m := bootLastRelease(t)
 	check := s.startLoad()
-	write(t, m, "/root/new/plain.service", "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nPool=no\n")
-	const firstFormat = "/run/fleet/quadlet/notes.container.json" // as version 0.1.0 writes it
-	write(t, s.machines[1], firstFormat, `{"Main":"notes.service","Containers":["notes.service"],"Shared":null}`)
 	transcript(t, m, `
 $ ./strake upgrade --only m1 --only m3
-^  m2 holds back level 7: it runs an older version, or is out of reach$
-$ strake status && ! fleetctl apply new && ! fleetctl start new/plain.service && ! fleetctl cat plain.service
-^Cluster level: 6\n  m2 holds back level 7
-plain.service: line 4: Pool needs cluster level 7
-$ ! old/strake upgrade strake
-upgrade stopped at m2: .*fleetctl restart notes.container$`)
-	run(t, s.machines[1], "cmp /root/old/strake /usr/bin/strake && rm "+firstFormat)
+^  m2 holds back level 8: it runs an older version, or is out of reach$
+$ strake status
+^Cluster level: 7\n  m2 holds back level 8`)
 	run(t, m, "cd /root && old/strake upgrade strake")
 	awaitOutput(t, m, "strake status | grep level", fmt.Sprint("Cluster level: ", kv.MaxLevel))
 	transcript(t, m, `
-$ fleetctl apply new && ! strake upgrade old/strake
+$ ! strake upgrade old/strake
 upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv.MaxLevel))
 	check()
 
@@ -143,7 +152,7 @@ upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv
 	run(t, s.machines[2], "strake leave --force")
 	transcript(t, s.machines[2], `
 $ ! old/`+strings.TrimSpace(run(t, m, "strake token"))+`
-join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 6`)
+join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 7`)
 }
 
 func TestAMachineRollsBackToTheLastRelease(t *testing.T) {
@@ -159,7 +168,7 @@ $ (cat strake; echo bad) >bad && ./strake upgrade --only m3 --only m1
 $ ! strake upgrade bad --only m2
 upgrade stopped at m2: the new version failed its trial .*picky.service fails its health check on m2.*, and the old one runs again
 $ strake status
-^Cluster level: 6$
+^Cluster level: 7$
 $ strake upgrade old/strake --only m3 && strake status | grep -c $(sha256sum old/strake | cut -c-7)
 ^2$`)
 	check()
@@ -188,9 +197,7 @@ func TestCopiesAndBackupsGoOnThroughAnUpgrade(t *testing.T) {
 	transcript(t, m, `
 $ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wiki -- sh -c 'echo one >/pages/page'
 $ strake backup --to /mnt/backup/restic
-$ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && ! fleetctl backup
-# Only the volumes outside the pool have no backup yet.
-^Saving .*\n(volume rows\d: a backup outside the pool needs cluster level 7.*\n){3}\z
+$ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && fleetctl backup
 $ fleetctl volume move systemd-pages m2 && fleetctl exec wiki -- sh -c 'echo three >>/pages/page'
 $ eventually `+allCopied+`
 $ strake upgrade /root/strake --only m1 && cmp strake /usr/bin/strake && new/strake upgrade

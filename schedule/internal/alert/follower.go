@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -101,13 +100,11 @@ func (f *follower) run(ctx context.Context, changed func()) {
 }
 
 func (f *follower) refresh(ctx context.Context) error {
-	next := &knownSettings{Own: f.cfg.Own}
-	if f.cfg.Level() >= level.SafeDefaults {
-		var err error
-		if next.Cluster, err = f.exchange(ctx); err != nil {
-			return err
-		}
+	shared, err := f.exchange(ctx)
+	if err != nil {
+		return err
 	}
+	next := &knownSettings{Cluster: shared, Own: f.cfg.Own}
 	f.known.Store(next)
 	if reflect.DeepEqual(next, f.saved) {
 		return nil

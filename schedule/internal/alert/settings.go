@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 )
 
-// settingsSecret has the Stored settings as JSON, from level.SafeDefaults on.
+// settingsSecret has the Stored settings as JSON.
 const settingsSecret = "strake-alerts"
 
 // Settings has the fields of node.AlertConfig.

@@ -49,8 +49,6 @@ type Config struct {
 	Own                    Settings
 	MachineID, MachineName string
 	Registry               *recordstore.Registry
-	// Level returns the cluster level.
-	Level func() int
 	// SettingsFile keeps the setting of the cluster, encrypted with SecretKey.
 	SettingsFile, SecretKey string
 	// Store keeps the state of the alerts, and File the state of the alert about the quorum.

@@ -9,12 +9,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
@@ -85,9 +83,8 @@ func Read(ctx context.Context, reg *recordstore.Registry, round int) (p Progress
 
 // addInPlace adds the volumes outside the pool.
 func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l *layout.Layout, round int) error {
-	machines, errMachines := reg.Machines(ctx)
-	clusterLevel, errLevel := reg.Level(ctx)
-	if err := cmp.Or(errMachines, errLevel); err != nil {
+	machines, err := reg.Machines(ctx)
+	if err != nil {
 		return err
 	}
 	for _, v := range l.Volumes() {
@@ -101,8 +98,6 @@ func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l 
 			continue
 		case at < 0:
 			result.Error = host + " is down"
-		case clusterLevel < level.SafeDefaults:
-			result.Error = fmt.Sprintf("a backup outside the pool needs cluster level %d: upgrade all machines first", level.SafeDefaults)
 		case machines[at].Facts[label.PoolFact]+machines[at].Facts[label.PoolLacksFact] == "":
 			result.Error = host + " makes no backups, which need strake with systemd"
 		case coverage == layout.CoverageUndecided:

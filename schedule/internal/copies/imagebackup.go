@@ -23,14 +23,10 @@ import (
 //  3. The thinning deletes an image with the last backup that names it.
 //  4. A machine that needs an image, and finds it on no other machine, reads it from the repository.
 
-// imagesToSave returns the images that a backup of the store names. Below level.Releases it reports false: the thinning
-// of an earlier version would never delete an image.
+// imagesToSave returns the images that a backup of the store names. It reports false if the machine has no images.
 func (s *storeSaver) imagesToSave(ctx context.Context) (_ []recordstore.KeptImage, isOn bool, _ error) {
 	if s.store.ExportImage == nil {
 		return nil, false, nil
-	}
-	if hasReleases, err := s.Registry.HasReleases(ctx); !hasReleases || err != nil {
-		return nil, false, err
 	}
 	kept, err := s.Registry.KeptImages(ctx, &s.images)
 	return slices.DeleteFunc(slices.Clone(kept), func(k recordstore.KeptImage) bool { return !k.Image.IsOwn() }), true, err

@@ -259,14 +259,3 @@ func TestTheThinningDeletesAnImageWithTheLastBackupThatNamesIt(t *testing.T) {
 	s.wantBackup("")
 	s.wantSaved(next, coming)
 }
-
-func TestAClusterWithEarlierMachinesSavesNoImage(t *testing.T) {
-	s := newImageShelf(t)
-	s.level = 6
-	s.deploy()
-	s.wantBackup("")
-	all, err := s.repository.Snapshots(t.Context())
-	if len(all) != 1 || err != nil || strings.Contains(fmt.Sprint(all[0].Tags), "image") {
-		t.Errorf("got %+v and %v, want only a backup of the store as before", all, err)
-	}
-}

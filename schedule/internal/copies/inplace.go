@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/datamark"
@@ -84,9 +83,6 @@ func (k *Keeper) backupsInPlace(volume string) job {
 }
 
 func (s *placeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
-	if clusterLevel, err := s.Registry.Level(ctx); err != nil || clusterLevel < level.SafeDefaults {
-		return err
-	}
 	cache := s.cache.Load()
 	asked := cache.Repository()
 	coverage, set := cache.InPlace(s.volume, s.self)

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/datamark"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -77,10 +76,6 @@ func (k *Keeper) updateMark(ctx context.Context, g record.VolumeGroup, isFresh b
 		if datamark.Equal(last, datamark.Next(last, g, cache.Units(), cache.Histories())) {
 			return false, nil
 		}
-	}
-	// A source with version 0.4.0 would pass on an outdated mark.
-	if clusterLevel, err := k.Registry.Level(ctx); err != nil || clusterLevel < level.Releases {
-		return false, err
 	}
 	// A recovery gives the runs to other data before it ends the epoch, so the order of the reads matters.
 	units, errUnits := k.Registry.Units(ctx)

@@ -78,7 +78,7 @@ func (k *Keeper) askForSizes(ctx context.Context, machine string, places []recor
 	request, _ := json.Marshal(places) // cannot fail
 	answer, err := k.ask(ctx, machine, 2*sizePatience, url.Values{"group": {""}, "sizes": {string(request)}})
 	var known map[int]int64
-	if err != nil || json.Unmarshal([]byte(answer), &known) != nil { // the machine is down, or has version 0.4.0
+	if err != nil || json.Unmarshal([]byte(answer), &known) != nil { // the machine is down
 		return nil
 	}
 	found := record.Sizes{}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
@@ -17,13 +16,6 @@ import (
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-func AllowsRestoreAsFiles(clusterLevel int) error {
-	if clusterLevel < level.SafeDefaults {
-		return fmt.Errorf("a restore outside the pool needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
-	}
-	return nil
-}
 
 func (l *Layout) PlanRecovery(q record.Recovery) (m record.Move, err error) {
 	if q.Source != nil {

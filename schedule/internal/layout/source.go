@@ -1,13 +1,11 @@
 package layout
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -23,14 +21,6 @@ func AreCounterparts(a string, ofA record.ApplicationName, b string, ofB record.
 		}
 	}
 	return false
-}
-
-// AllowsRestoreFrom fails while a machine may not know such a restore.
-func AllowsRestoreFrom(clusterLevel int) error {
-	if clusterLevel < level.SafeDefaults {
-		return fmt.Errorf("a restore from another application needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
-	}
-	return nil
 }
 
 // planRestoreFrom is PlanRecovery with a source.

@@ -134,9 +134,9 @@ func withSortedDefaults(f *unit.File) []unit.Option {
 	return append(slices.DeleteFunc(f.Options(), isDefaultOption), defaults...)
 }
 
-// withDefaults returns a unit with its safe defaults, if the cluster has their level.
+// withDefaults returns a unit with its safe defaults. Beside fleet 1.0 it gets none.
 func withDefaults(c Cluster, next record.Unit, beside []record.Unit) (_ record.Unit, notes []Note, _ error) {
-	if c.Level < level.SafeDefaults {
+	if c.Level < level.Base {
 		return next, nil, nil
 	}
 	stored := c.Units[next.Name]
@@ -203,7 +203,7 @@ func HasDefaults(u record.Unit) bool {
 }
 
 // newest is a cluster that has each default.
-var newest = Cluster{Level: level.SafeDefaults, GuardsData: true}
+var newest = Cluster{Level: level.Base, GuardsData: true}
 
 // WithoutNewDefaults returns a local file without the defaults that the stored file lacks. The original is the
 // local file before it got its defaults.

@@ -44,7 +44,7 @@ func (r *Registry) Admit(ctx context.Context, name string, f *unit.File, desired
 		c, err = r.readCluster(ctx)
 	case proposal.NeedsLevel(next):
 		c.Level, err = r.Level(ctx)
-		c.GuardsData = r.GuardsData(c.Level)
+		c.GuardsData = r.guardData
 	}
 	if err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func (r *Registry) readCluster(ctx context.Context) (c proposal.Cluster, _ error
 		c.Secrets = append(c.Secrets, kv.Base(n.Key))
 	}
 	c.Level, err = r.Level(ctx)
-	c.GuardsData = r.GuardsData(c.Level)
+	c.GuardsData = r.guardData
 	return c, err
 }
 

@@ -11,7 +11,7 @@ import (
 
 // UpdateImages gives some units of one application their File, which has newer images, in one release. It skips a
 // unit that no longer has its Hash or its desired state. It does not try a file again that a kept release has had: that
-// one has failed, or a user has taken it back. Without an application or a level for releases, each unit goes alone.
+// one has failed, or a user has taken it back. Without an application, and beside fleet 1.0, each unit goes alone.
 func (r *Registry) UpdateImages(ctx context.Context, application record.ApplicationName, units []record.Unit) error {
 	hasReleases, err := r.HasReleases(ctx)
 	if err != nil {

@@ -39,10 +39,10 @@ func (d *draft) add(e release.Entry, c release.Content, values secretValues) {
 	d.secrets = append(d.secrets, values)
 }
 
-// HasReleases reports whether the level of the cluster allows releases.
+// HasReleases is false beside fleet 1.0.
 func (r *Registry) HasReleases(ctx context.Context) (bool, error) {
 	clusterLevel, err := r.Level(ctx)
-	return clusterLevel >= level.Releases, err
+	return clusterLevel >= level.Base, err
 }
 
 // newDraft reads an application. If that differs from its present release, which has ended, the draft gets a
@@ -51,7 +51,7 @@ func (r *Registry) newDraft(ctx context.Context, application record.ApplicationN
 	if application == "" {
 		return nil, invalid.Errorf("a release needs an application")
 	}
-	if err := r.checkLevelWith(ctx, level.CheckReleases); err != nil {
+	if err := r.checkBaseLevel(ctx); err != nil {
 		return nil, err
 	}
 	d := &draft{}

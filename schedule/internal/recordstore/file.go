@@ -130,7 +130,6 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 	keep := func(hash string) {
 		delete(unused, r.keys.key(filesDir, hash))
 		delete(unused, r.keys.key(imagesDir, hash))
-		delete(unused, r.keys.key(ownDir, hash))
 	}
 	for _, rec := range all.units {
 		if rec.corrupt != nil {

@@ -30,14 +30,6 @@ func (r *Registry) RequestRecoveryAs(ctx context.Context, q record.Recovery, bat
 	if err != nil {
 		return m, err
 	}
-	if q.Source != nil {
-		err = r.checkLevelWith(ctx, layout.AllowsRestoreFrom)
-	} else if m.Group.ID == "" {
-		err = r.checkLevelWith(ctx, layout.AllowsRestoreAsFiles)
-	}
-	if err != nil {
-		return m, err
-	}
 	for _, o := range c.Moves() {
 		sharesVolume := slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return o.Carries(v.Name) })
 		hasSameData := o.Group.ID == m.Group.ID

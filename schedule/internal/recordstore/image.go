@@ -250,9 +250,6 @@ func (r *Registry) updateImages(ctx context.Context, h unit.Hash, change func(im
 		}
 		before := encode(v)
 		changed, err := change(v)
-		if err == nil && changed {
-			err = r.noteOwnImages(ctx, h, v)
-		}
 		switch {
 		case err != nil || !changed:
 			return v, err

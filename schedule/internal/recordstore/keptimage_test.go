@@ -172,13 +172,3 @@ func TestAnIdleMachineReadsNoMoreForMoreReleases(t *testing.T) {
 		b.want("reads", int(b.reads.Load()), 1)
 	}
 }
-
-func TestOnlyAClusterWithEarlierMachinesListsItsOwnImages(t *testing.T) {
-	for level, wantsList := range map[fixedLevel]bool{6: true, 7: false} {
-		b := newImageBench(t, level)
-		b.run("", "web.container", "1")
-		dir, _ := b.Get(t.Context(), recordstore.DefaultPrefix+"own-images", kv.GetOptions{})
-		b.want(fmt.Sprint("the list at level ", level), len(dir.Node.Nodes) == 1, wantsList)
-		b.want("kept", b.kept(), "1")
-	}
-}

@@ -48,7 +48,7 @@ import (
 //	<root>/machines/<machine>/name        see Names
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
-//	<root>/own-images/<hash of file>      see ownValue
+//	<root>/own-images/<hash of file>      left by version 0.4.0; Collect deletes it
 //	<root>/loaded-images/<hash of name>   see LoadedImage
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/applications/<hash of name>    see release.History

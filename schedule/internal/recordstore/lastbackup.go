@@ -3,7 +3,6 @@ package recordstore
 import (
 	"context"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -20,9 +19,6 @@ func (r *Registry) handOverBackup(ctx context.Context, before, after record.Volu
 		isKept := after.Has(v.Name) && !after.Backup.Time.IsZero()
 		if isKept || last.Time.IsZero() {
 			continue
-		}
-		if clusterLevel, err := r.Level(ctx); err != nil || clusterLevel < level.SafeDefaults {
-			return err
 		}
 		if err := r.UpdateInPlaceBackup(ctx, v.Name, before.Machine, func(b *record.InPlaceBackup) { b.InGroup = last }); err != nil {
 			return err

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -21,28 +22,25 @@ func (r *Registry) Level(ctx context.Context) (int, error) {
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return 0, err
 	}
-	level := kv.MaxLevel
+	lowest := kv.MaxLevel
 	for _, machine := range dir.Node.Nodes {
 		for _, n := range machine.Nodes {
 			var v machineValue
 			if kv.Base(n.Key) == objectKey && json.Unmarshal([]byte(n.Value), &v) == nil {
-				level = min(level, v.Level)
+				lowest = min(lowest, v.Level)
 			}
 		}
 	}
-	return level, nil
+	return lowest, nil
 }
 
-// checkLevelWith returns an [*InvalidError] if the check refuses the level of the cluster.
-func (r *Registry) checkLevelWith(ctx context.Context, check func(level int) error) error {
-	if check(0) == nil {
-		return nil
-	}
-	level, err := r.Level(ctx)
+// checkBaseLevel returns an [*InvalidError] beside fleet 1.0.
+func (r *Registry) checkBaseLevel(ctx context.Context) error {
+	clusterLevel, err := r.Level(ctx)
 	if err != nil {
 		return err
 	}
-	if err := check(level); err != nil {
+	if err := level.CheckBase(clusterLevel); err != nil {
 		return &record.InvalidError{Err: err}
 	}
 	return nil

@@ -5,13 +5,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
 // RecordOwnerIDs updates Volume.OwnerIDs for the volumes that a unit of the layout writes on a machine. It writes
-// nothing if the layout has these IDs, or below cluster level 7.
+// nothing if the layout has these IDs.
 func (r *Registry) RecordOwnerIDs(ctx context.Context, l *layout.Layout, name, machine string) error {
 	m := l.Members[name]
 	if m == nil {
@@ -26,9 +25,6 @@ func (r *Registry) RecordOwnerIDs(ctx context.Context, l *layout.Layout, name, m
 		ids := l.OwnerIDsOf(l.VolumesByName[mount.Name][i])
 		if maps.Equal(ids, l.VolumesByName[mount.Name][i].OwnerIDs) {
 			continue
-		}
-		if clusterLevel, err := r.Level(ctx); err != nil || clusterLevel < level.SafeDefaults {
-			return err
 		}
 		_, err := r.updateVolume(ctx, mount.Name, func(copies []record.Volume) ([]record.Volume, error) {
 			if i := slices.IndexFunc(copies, isHere); i >= 0 {

@@ -128,24 +128,6 @@ func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit
 	return r.compareAndDelete(ctx, n.Key, unchanged)
 }
 
-// ownValue repeats the own images of one imagesValue. The machines of version 0.4.0 keep only these images.
-type ownValue struct {
-	Images []unit.Image `json:"images"`
-}
-
-// noteOwnImages precedes each write of an imagesValue.
-func (r *Registry) noteOwnImages(ctx context.Context, h unit.Hash, v imagesValue) error {
-	own := slices.DeleteFunc(v.all(), func(image unit.Image) bool { return !image.IsOwn() })
-	if len(own) == 0 {
-		return nil
-	}
-	if hasReleases, err := r.HasReleases(ctx); hasReleases || err != nil {
-		return err
-	}
-	_, err := r.set(ctx, r.keys.key(ownDir, h.String()), encode(ownValue{own}), 0)
-	return err
-}
-
 // pinOwnImages records the own images that a file names, so that the machines keep them even if no unit runs the file.
 func (r *Registry) pinOwnImages(ctx context.Context, f *unit.File) error {
 	own := f.Images()

@@ -42,7 +42,7 @@ type Config struct {
 	Now func() time.Time
 	// ReadClock asks a machine for its wall clock, see [agreed.Time]. Default: this machine counts as the only one.
 	ReadClock func(ctx context.Context, machineID string) (time.Time, error)
-	// GuardData gives up two rules of fleet that lose data, from cluster level 7 on. A service stays with its
+	// GuardData gives up two rules of fleet that lose data. A service stays with its
 	// [unit.Profile.State], and a plan gives AtMostOnce= to the only writer of a network volume, so the store must have
 	// leases. All programs of a cluster must use the same value. Package node sets it. Default: off.
 	GuardData bool

@@ -5,13 +5,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/hostcert"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
@@ -29,7 +27,7 @@ func (r *Registry) tracesKey(application record.ApplicationName) string {
 	return r.keys.key(tracesDir, historyName(application))
 }
 
-// Remains lists all that the cluster has of an application, which may be destroyed already. It needs cluster level 7.
+// Remains lists all that the cluster has of an application, which may be destroyed already.
 func (r *Registry) Remains(ctx context.Context, application record.ApplicationName) (record.Remains, error) {
 	c, found, err := r.readRemains(ctx, application)
 	if err != nil {
@@ -44,18 +42,11 @@ func (r *Registry) Remains(ctx context.Context, application record.ApplicationNa
 	return all, nil
 }
 
-func allowsRemovals(clusterLevel int) error {
-	if clusterLevel < level.SafeDefaults {
-		return fmt.Errorf("to delete the data of an application, the cluster needs level %d, and has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
-	}
-	return nil
-}
-
 func (r *Registry) readRemains(ctx context.Context, application record.ApplicationName) (c *Cache, found remains.Cluster, err error) {
 	if application == "" {
 		return nil, found, invalid.Errorf("name an application")
 	}
-	if err := r.checkLevelWith(ctx, allowsRemovals); err != nil {
+	if err := r.checkBaseLevel(ctx); err != nil {
 		return nil, found, err
 	}
 	if c, err = r.snapshot(ctx); err != nil {

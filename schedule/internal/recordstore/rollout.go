@@ -93,12 +93,10 @@ func (r *Registry) rollOutAfter(ctx context.Context, name string, f *unit.File, 
 	if _, err := r.writeFile(ctx, name, f, record.Launched); err != nil {
 		return err
 	}
-	mustBind, err := r.mustBindState(ctx, name, f)
-	if err == nil && mustBind { // the engine must know the volumes of the new file
-		err = r.BindState(ctx, name)
-	}
-	if err != nil {
-		return err
+	if r.mustBindState(name, f) { // the engine must know the volumes of the new file
+		if err := r.BindState(ctx, name); err != nil {
+			return err
+		}
 	}
 	for {
 		u, err := r.Unit(ctx, name)

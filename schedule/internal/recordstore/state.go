@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
@@ -13,18 +12,12 @@ import (
 // This file binds a service to its unit.Profile.State. The mark is in the object key of the unit, and not in its file,
 // so that an upgrade can set it without a restart.
 
-// GuardsData reports whether Config.GuardData is in force at a level of the cluster.
-func (r *Registry) GuardsData(clusterLevel int) bool {
-	return r.guardData && clusterLevel >= level.SafeDefaults
-}
+// GuardsData returns Config.GuardData.
+func (r *Registry) GuardsData() bool { return r.guardData }
 
 // mustBindState reports whether a file that is stored now has state that binds its unit.
-func (r *Registry) mustBindState(ctx context.Context, name string, f *unit.File) (bool, error) {
-	if !r.guardData || unit.ProfileOf(name, f).State == nil {
-		return false, nil
-	}
-	clusterLevel, err := r.Level(ctx)
-	return r.GuardsData(clusterLevel), err
+func (r *Registry) mustBindState(name string, f *unit.File) bool {
+	return r.guardData && unit.ProfileOf(name, f).State != nil
 }
 
 // BindState makes the [unit.Profile.State] of a stored unit a part of its volumes, also for its later files. The

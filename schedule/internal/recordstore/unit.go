@@ -113,10 +113,7 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	var p stored.Provenance
-	if p.State, err = r.mustBindState(ctx, name, f); err != nil {
-		return "", err
-	}
+	p := stored.Provenance{State: r.mustBindState(name, f)}
 	if object, err = objectOf(name, f, true, true, p.After(unit.Links{}, p.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}

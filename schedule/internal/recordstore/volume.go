@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
@@ -165,10 +164,6 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 	if err != nil {
 		return err
 	}
-	clusterLevel, err := r.Level(ctx)
-	if err != nil {
-		return err
-	}
 	var pinned []string
 	isPooled := l.Groups.Of(name, machine).ID != "" // its parts leave the pool with it
 	isMeant := func(v unit.Volume) bool { return v.Name == name || isPooled && strings.HasPrefix(v.Name, name+"/") }
@@ -196,7 +191,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 				return nil, err
 			}
 		}
-		if !copies[i].Forgotten && clusterLevel >= level.SafeDefaults {
+		if !copies[i].Forgotten {
 			shunOldCopies(copies)
 		}
 		forgetVolume(&copies[i])

@@ -20,7 +20,7 @@ import (
 // failureLife is the time for which a failed rollout or release is a warning.
 const failureLife = 24 * time.Hour
 
-// histories has the kept releases of each application. It is empty below cluster level 7.
+// histories has the kept releases of each application.
 type histories map[record.ApplicationName]record.Releases
 
 // explains reports whether the failed rollout of a unit is a part of a release, or has been followed by one. A release

@@ -38,7 +38,7 @@ const (
 
 // installUnits brings strake.service up to date, and creates the old names in place of the aliases
 // of earlier versions. It calls skipped with a message for each name that is not available. If all files are
-// up to date, it changes nothing. Going back to version 0.4.0 keeps the files, so they must suit it, too.
+// up to date, it changes nothing. Going back to the last version keeps the files, so they must suit it, too.
 // After a change, the caller must start strake.service.
 func installUnits(ctx context.Context, program string, skipped func(message string)) (changed bool, err error) {
 	service, err := os.ReadFile(serviceFile)

@@ -3,7 +3,6 @@
 package install
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,15 +17,12 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // The files of a switch to another version.
 const (
 	// switchDir is the RuntimeDirectory of switchScript.
 	switchDir = "/run/strake-upgrade"
-	// judgeFile tells a daemon of version 0.4.0 that the script judges it.
-	judgeFile = switchDir + "/judge"
 	// guardFile exists until the script has accepted or rejected the new version.
 	guardFile    = serviceFile + ".d/upgrade.conf"
 	baselineFile = "/run/strake-upgrade.json"
@@ -43,7 +39,7 @@ const switchScript = `
 program=$1
 restart() { sync "$(dirname "$program")"; systemctl restart --job-mode=ignore-requirements strake.service; }
 decide() { rm ` + guardFile + `; sync ` + serviceFile + `.d; systemctl daemon-reload; }
-if touch ` + judgeFile + ` && mv "$program.new" "$program" && restart && "$program.old" try-version; then
+if mv "$program.new" "$program" && restart && "$program.old" try-version; then
 	decide
 	exec rm "$program.old"
 fi
@@ -111,7 +107,7 @@ func (p *Program) Replace(ctx context.Context, c *node.Client, content io.Reader
 }
 
 // CheckCandidate returns an error if an upgrade is about to switch to this program, and the machine still needs version
-// 0.4.0. The daemon of each version runs "config" with the new program, so that an earlier one stops its upgrade, too.
+// 0.5.0. The daemon of each version runs "config" with the new program, so that an earlier one stops its upgrade, too.
 func CheckCandidate() error {
 	path, err := os.Executable()
 	if err != nil || !strings.HasSuffix(path, "/strake"+candidateSuffix) {
@@ -121,7 +117,7 @@ func CheckCandidate() error {
 	if err != nil {
 		return ignoreNotExist(err)
 	}
-	return cmp.Or(level.CheckBase(id.Level()), quadlet.CheckDir(quadlet.DefaultDir))
+	return level.CheckBase(id.Level())
 }
 
 // prepareSwitch writes the files for the trial and for the way back.

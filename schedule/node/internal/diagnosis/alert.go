@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -22,9 +21,8 @@ func (s Status) alertWarnings() []record.Finding {
 	}
 	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" && !service.Stopped })
 	hasData := slices.ContainsFunc(s.Volumes, func(v record.Volume) bool { return !v.Forgotten })
-	canSet := s.Level.Current >= level.SafeDefaults && !s.IsDrill()
 	needsReceiver := hasSite || hasData
-	if hasReceiver || !canSet || !needsReceiver {
+	if hasReceiver || s.IsDrill() || !needsReceiver {
 		return nil
 	}
 	return []record.Finding{{

@@ -42,6 +42,8 @@ type Newcomer struct {
 	Ports []uint16
 	// HasOverlay is true if this machine will be part of the overlay network.
 	HasOverlay bool
+	// BasePath is a route that only the versions from level.Base on have. They refuse it to a newcomer.
+	BasePath string
 	// CheckFirewall returns an error if the firewall of this machine drops a flow.
 	CheckFirewall func([]firewall.Flow) error
 }
@@ -61,9 +63,8 @@ var (
 	// errRefused means that the other machine refuses the token. The join itself decides then, because it also answers
 	// a machine that it has admitted before.
 	errRefused = errors.New("the machine refuses the token")
-	// errNoInviter means that the other machine lacks DescribePath.
-	errNoInviter = errors.New("the cluster runs a version before 0.4.0\n" +
-		"Upgrade all its machines to version 0.4.0 first, or join with the version that it runs")
+	errTooOld  = errors.New("the cluster runs a version before 0.5.0\n" +
+		"Upgrade all its machines to version 0.5.0 first, or join with the version that it runs")
 )
 
 // vpnAdvice is a part of a format for flagtext.Errorf.
@@ -83,6 +84,9 @@ func (n Newcomer) Check(ctx context.Context) (Result, error) {
 	c := &check{Newcomer: n}
 	c.transport = &http.Transport{DialTLSContext: c.connect}
 	defer c.transport.CloseIdleConnections()
+	if err := c.post(ctx, n.BasePath, request{}, &description{}); errors.Is(err, errTooOld) {
+		return Result{}, err
+	}
 	err := c.post(ctx, DescribePath, request{}, &c.cluster)
 	switch {
 	case errors.Is(err, errRefused):
@@ -318,8 +322,8 @@ func (c *check) post(ctx context.Context, path string, asked request, result any
 	switch {
 	case response.StatusCode == http.StatusOK && response.Header.Get("Content-Type") == "application/json":
 		return json.Unmarshal(body, result)
-	case path == DescribePath && response.StatusCode == http.StatusNotFound:
-		return errNoInviter
+	case response.StatusCode == http.StatusNotFound:
+		return errTooOld
 	case path == DescribePath && response.StatusCode == http.StatusForbidden:
 		return errRefused
 	}
