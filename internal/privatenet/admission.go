@@ -78,30 +78,15 @@ func (a Admission) write(family nftables.TableFamily, bridges []string) error {
 	if err != nil {
 		return err
 	}
-	chains, err := conn.ListChainsOfTableFamily(family)
-	if err != nil {
-		return err
+	want := kernel.Ruleset{Table: &nftables.Table{Name: admissionTable, Family: family}, ChecksumIn: "entry"}
+	if len(a.Servers) > 0 {
+		entry, entryRules := entryOf(want.Table, bridges)
+		checksum := kernel.NewRule(fmt.Sprintf("checksum %.8x", sha256.Sum256(fmt.Append(nil, a))), []expr.Any{&expr.Counter{}})
+		rules, sets := a.admitRules()
+		want.Sets = sets
+		want.Chains = []kernel.Chain{{Chain: nftables.Chain{Name: "admit"}, Rules: rules}, {Chain: *entry, Rules: append(entryRules, checksum)}}
 	}
-	table := &nftables.Table{Name: admissionTable, Family: family}
-	entry, entryRules := entryOf(table, bridges)
-	entryRules = append(entryRules, kernel.NewRule(fmt.Sprintf("checksum %.8x", sha256.Sum256(fmt.Append(nil, a))), []expr.Any{&expr.Counter{}}))
-	if slices.ContainsFunc(chains, func(c *nftables.Chain) bool { return c.Table.Name == admissionTable }) {
-		if actual, err := conn.GetRules(table, entry); err == nil && kernel.SameRules(actual, entryRules) {
-			return nil
-		}
-		conn.DelTable(table)
-	}
-	if len(a.Servers) == 0 {
-		return conn.Flush()
-	}
-	conn.AddTable(table)
-	rules, err := a.queueSets(conn, table)
-	if err != nil {
-		return err
-	}
-	kernel.AddRules(conn, conn.AddChain(&nftables.Chain{Table: table, Name: "admit"}), rules)
-	kernel.AddRules(conn, conn.AddChain(entry), entryRules)
-	return conn.Flush()
+	return want.Write(conn)
 }
 
 // entryOf returns the chain that sends each new connection of a container to the chain "admit".
@@ -142,16 +127,11 @@ func entryOf(table *nftables.Table, bridges []string) (*nftables.Chain, []*nftab
 	return entry, rules
 }
 
-// queueSets adds the sets to a transaction, and returns the rules of the chain "admit".
-func (a Admission) queueSets(conn *nftables.Conn, table *nftables.Table) (rules []*nftables.Rule, err error) {
+// admitRules returns the rules of the chain "admit", and their sets.
+func (a Admission) admitRules() (rules []*nftables.Rule, sets []kernel.Set) {
 	lookUp := func(name string, keyType nftables.SetDatatype, keys [][]byte) *expr.Lookup {
-		var elements []nftables.SetElement
-		for _, key := range keys {
-			elements = append(elements, nftables.SetElement{Key: key})
-		}
-		set := &nftables.Set{Table: table, Name: name, KeyType: keyType}
-		err = errors.Join(err, conn.AddSet(set, elements))
-		return &expr.Lookup{SourceRegister: 1, SetName: set.Name, SetID: set.ID}
+		sets = append(sets, kernel.Set{Name: name, KeyType: keyType, Keys: keys})
+		return &expr.Lookup{SourceRegister: 1, SetName: name}
 	}
 	has := func(offset uint32, name string, addresses []netip.Addr) []expr.Any {
 		var keys [][]byte
@@ -187,7 +167,7 @@ func (a Admission) queueSets(conn *nftables.Conn, table *nftables.Table) (rules 
 	rules = append(rules,
 		kernel.NewRule("ports for all containers", isOpen, accept),
 		kernel.NewRule("all others", has(ipv4.Destination, "closed", servers), drop))
-	return rules, err
+	return rules, sets
 }
 
 // keys returns the elements "ADDRESS . PROTOCOL . PORT". Each part fills four bytes.

@@ -150,14 +150,10 @@ func (p Private) writeRules(own []netip.Addr) error {
 	if err != nil {
 		return err
 	}
-	var prerouting *nftables.Chain
 	var forwardErr error // the chain FORWARD belongs to other programs, so a failure there must not stop the table
 	for _, c := range chains {
-		switch {
-		case kernel.IsForward(c):
+		if kernel.IsForward(c) {
 			forwardErr = kernel.ReplaceRules(conn, c, privateTable+": ", p.acceptRules())
-		case c.Table.Name == privateTable && c.Name == "prerouting":
-			prerouting = c
 		}
 	}
 	forwardErr = errors.Join(forwardErr, conn.Flush())
@@ -168,13 +164,7 @@ func (p Private) writeRules(own []netip.Addr) error {
 	}
 	slices.SortFunc(guarded, netip.Addr.Compare)
 	guarded = slices.DeleteFunc(slices.Compact(guarded), func(addr netip.Addr) bool { return !addr.Is4() })
-	switch {
-	case len(guarded) > 0:
-		err = p.queueTable(conn, prerouting, guarded)
-	case prerouting != nil:
-		conn.DelTable(prerouting.Table)
-	}
-	return errors.Join(err, conn.Flush(), forwardErr)
+	return errors.Join(p.queueTable(conn, guarded), conn.Flush(), forwardErr)
 }
 
 // acceptRules let the connections pass a firewall that drops forwarded packets. They use a match of iptables,
@@ -188,9 +178,13 @@ func (p Private) acceptRules() []*nftables.Rule {
 	return []*nftables.Rule{kernel.NewRule(privateTable+": connections to private addresses", accept)}
 }
 
-// queueTable adds the content of the table to a transaction, unless the present chain prerouting has the same checksum.
-// The chains stay, so each packet sees either the old or the new rules.
-func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarded []netip.Addr) error {
+// queueTable adds the content of the table to a transaction, unless the chain prerouting has the same checksum.
+func (p Private) queueTable(conn *nftables.Conn, guarded []netip.Addr) error {
+	want := kernel.Ruleset{Table: &nftables.Table{Name: privateTable, Family: ipv4.ID}, ChecksumIn: "prerouting"}
+	if len(guarded) == 0 {
+		_, err := want.Queue(conn)
+		return err
+	}
 	links, err := kernel.Dump(netlink.LinkList)
 	if err != nil {
 		return fmt.Errorf("list interfaces: %w", err)
@@ -206,28 +200,13 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 		kernel.NewRule("who may connect", []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: "strangers"}}),
 		kernel.NewRule(fmt.Sprintf("checksum %.8x", sum), toPorts),
 	}
-	if present != nil {
-		if actual, err := conn.GetRules(present.Table, present); err == nil && kernel.SameRules(actual, entries) {
-			return nil
-		}
-	}
-	for _, index := range ports {
-		_ = kernel.SetHairpin(index) // its container may have ended
-	}
-
-	table := conn.AddTable(&nftables.Table{Name: privateTable, Family: ipv4.ID})
-	set := &nftables.Set{Table: table, Name: "addresses", KeyType: nftables.TypeIPAddr}
-	err = conn.AddSet(set, nil)
-	conn.FlushSet(set)
-	var elements []nftables.SetElement
+	set := kernel.Set{Name: "addresses", KeyType: nftables.TypeIPAddr}
 	for _, addr := range guarded {
-		elements = append(elements, nftables.SetElement{Key: addr.AsSlice()})
+		set.Keys = append(set.Keys, addr.AsSlice())
 	}
-	err = errors.Join(err, conn.SetAddElements(set, elements))
+	want.Sets = []kernel.Set{set}
 	fill := func(c *nftables.Chain, rules ...*nftables.Rule) {
-		c.Table = table
-		conn.FlushChain(conn.AddChain(c))
-		kernel.AddRules(conn, c, rules)
+		want.Chains = append(want.Chains, kernel.Chain{Chain: *c, Rules: rules})
 	}
 	hooked := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) *nftables.Chain {
 		return &nftables.Chain{Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: &priority}
@@ -241,12 +220,18 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 	martians.Type = nftables.ChainTypeFilter
 	fill(martians, martianRule(ipv4.Source), martianRule(ipv4.Destination))
 	fill(&nftables.Chain{Name: "ports"}, p.portRules()...)
-	fill(&nftables.Chain{Name: "strangers"}, strangerRules(inner, set)...)
+	fill(&nftables.Chain{Name: "strangers"}, strangerRules(inner, set.Name)...)
 	// The first DNAT wins. Package balance has the priority -110, and Podman and Docker have -100.
 	fill(hooked("prerouting", nftables.ChainHookPrerouting, -120), entries...)
 	fill(hooked("output", nftables.ChainHookOutput, -120), kernel.NewRule("clients on this host", toPorts))
 	fill(hooked("postrouting", nftables.ChainHookPostrouting, 89),
 		kernel.NewRule("replies return here, also from a neighbor of the client", isMarked, []expr.Any{&expr.Masq{FullyRandom: true}}))
+	differs, err := want.Queue(conn)
+	if differs {
+		for _, index := range ports {
+			_ = kernel.SetHairpin(index) // its container may have ended
+		}
+	}
 	return err
 }
 
@@ -270,13 +255,13 @@ func (p Private) bridgePorts(links []netlink.Link) (ports []int) {
 	return ports
 }
 
-func strangerRules(inner []string, guarded *nftables.Set) (rules []*nftables.Rule) {
+func strangerRules(inner []string, guardedSet string) (rules []*nftables.Rule) {
 	for _, name := range inner {
 		rules = append(rules, kernel.NewRule("arrives on "+name, kernel.ArrivesOn(name), []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}))
 	}
 	return append(rules, kernel.NewRule("all others", []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: ipv4.Destination, Len: 4},
-		&expr.Lookup{SourceRegister: 1, SetName: guarded.Name, SetID: guarded.ID},
+		&expr.Lookup{SourceRegister: 1, SetName: guardedSet},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	}))
 }

@@ -103,11 +103,6 @@ const (
 	handoverFormat = "%s from %s until %d"
 )
 
-type chain struct {
-	nftables.Chain
-	rules []*nftables.Rule
-}
-
 // writeRules makes the kernel match p, and reports whether it has changed a table. All tables change in one
 // transaction.
 func writeRules(table string, p plan) (wrote bool, err error) {
@@ -126,42 +121,14 @@ func writeRules(table string, p plan) (wrote bool, err error) {
 		forwardErr = fmt.Errorf("write iptables chain FORWARD: %w", forwardErr)
 	}
 	for _, f := range families {
-		t := &nftables.Table{Name: table, Family: f.id}
-		actual := slices.DeleteFunc(slices.Clone(existing), func(c *nftables.Chain) bool { return *c.Table != *t })
-		want := p.chains(f)
-		if hasRules(conn, actual, want) {
-			continue
-		}
-		wrote = true
-		conn.AddTable(t)
-		if want == nil {
-			conn.DelTable(t)
-			continue
-		}
-		conn.FlushTable(t)
-		for _, c := range want {
-			c.Table = t
-			kernel.AddRules(conn, conn.AddChain(&c.Chain), c.rules)
-		}
+		differs, errQueue := kernel.Ruleset{Table: &nftables.Table{Name: table, Family: f.id}, Chains: p.chains(f)}.Queue(conn)
+		wrote = wrote || differs
+		err = errors.Join(err, errQueue)
 	}
-	if err := conn.Flush(); err != nil {
+	if err := errors.Join(err, conn.Flush()); err != nil {
 		return false, fmt.Errorf("write nftables table %s: %w", table, err)
 	}
 	return wrote, forwardErr
-}
-
-// hasRules reports whether the chains of a table have the wanted rules. It is false if it cannot read them.
-func hasRules(conn *nftables.Conn, actual []*nftables.Chain, want []chain) bool {
-	for _, w := range want {
-		i := slices.IndexFunc(actual, func(c *nftables.Chain) bool { return c.Name == w.Name })
-		if i < 0 {
-			return false
-		}
-		if rules, err := conn.GetRules(actual[i].Table, actual[i]); err != nil || !kernel.SameRules(rules, w.rules) {
-			return false
-		}
-	}
-	return want != nil || len(actual) == 0
 }
 
 // readState adds the handovers and the ports without address that the kernel has to the maps.
@@ -241,7 +208,7 @@ func (p plan) forwardRules(table string, id nftables.TableFamily) []*nftables.Ru
 }
 
 // chains returns the content of a table, or nil if the family has no port.
-func (p plan) chains(f family) []chain {
+func (p plan) chains(f family) []kernel.Chain {
 	var floating []netip.Addr
 	var subnets []netip.Prefix
 	var ofFloating, ofMachine []*nftables.Rule
@@ -292,14 +259,14 @@ func (p plan) chains(f family) []chain {
 	}
 	skipProbe := kernel.NewRule("probes of backends",
 		[]expr.Any{&expr.Meta{Key: expr.MetaKeyMARK, Register: 1}, &expr.Cmp{Register: 1, Data: native(markProbe)}}, verdict(expr.VerdictAccept))
-	base := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...*nftables.Rule) chain {
-		return chain{nftables.Chain{Name: name, Type: kind, Hooknum: hook, Priority: &priority}, rules}
+	base := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...*nftables.Rule) kernel.Chain {
+		return kernel.Chain{Chain: nftables.Chain{Name: name, Type: kind, Hooknum: hook, Priority: &priority}, Rules: rules}
 	}
 	outgoingMSS, incomingMSS := mssRules()
 	// Podman and Docker have the priorities -100 and 100. Package nat has 99.
-	return []chain{
-		{nftables.Chain{Name: "ports"}, append(ofFloating, ofMachine...)},
-		{nftables.Chain{Name: "clients"}, p.clientRules(f)},
+	return []kernel.Chain{
+		{Chain: nftables.Chain{Name: "ports"}, Rules: append(ofFloating, ofMachine...)},
+		{Chain: nftables.Chain{Name: "clients"}, Rules: p.clientRules(f)},
 		base("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150, unknown...),
 		base("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -110, enter("clients"), enter("ports")),
 		base("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110, skipProbe, enter("ports")),

@@ -54,29 +54,20 @@ func Apply(cfg Config, network, subnet netip.Prefix) error {
 	if err != nil {
 		return fmt.Errorf("list nftables chains: %w", err)
 	}
-	postrouting := &nftables.Chain{
-		Table: &nftables.Table{Name: cfg.table(), Family: f.ID}, Name: "postrouting", Type: nftables.ChainTypeNAT,
-		Hooknum: nftables.ChainHookPostrouting, Priority: new(*nftables.ChainPriorityNATSource - 1),
-	}
-	exists := false
 	for _, chain := range chains {
-		switch {
-		case kernel.IsForward(chain):
+		if kernel.IsForward(chain) {
 			err = errors.Join(err, kernel.ReplaceRules(conn, chain, cfg.table()+": ", cfg.forwardRules(network)))
-		case chain.Table.Name == cfg.table() && chain.Name == postrouting.Name:
-			exists = true
 		}
 	}
-	switch {
-	case cfg.Masquerade && exists:
-		err = errors.Join(err, kernel.ReplaceRules(conn, postrouting, "", cfg.masqueradeRules(network, subnet)))
-	case cfg.Masquerade:
-		conn.AddTable(postrouting.Table)
-		kernel.AddRules(conn, conn.AddChain(postrouting), cfg.masqueradeRules(network, subnet))
-	case exists:
-		conn.DelTable(postrouting.Table)
+	own := kernel.Ruleset{Table: &nftables.Table{Name: cfg.table(), Family: f.ID}}
+	if cfg.Masquerade {
+		postrouting := nftables.Chain{
+			Name: "postrouting", Type: nftables.ChainTypeNAT,
+			Hooknum: nftables.ChainHookPostrouting, Priority: new(*nftables.ChainPriorityNATSource - 1),
+		}
+		own.Chains = []kernel.Chain{{Chain: postrouting, Rules: cfg.masqueradeRules(network, subnet)}}
 	}
-	if err = errors.Join(err, conn.Flush()); err != nil {
+	if err = errors.Join(err, own.Write(conn)); err != nil {
 		return fmt.Errorf("nftables rules of %s: %w", network, err)
 	}
 	return nil

@@ -71,7 +71,7 @@ func (f *Confiner) Apply(c Confinement) error {
 	}
 	conn, err := kernel.Nftables()
 	if err == nil {
-		err = writeChains(conn, &nftables.Table{Name: lastingTable, Family: nftables.TableFamilyINet}, chains)
+		err = kernel.Ruleset{Table: &nftables.Table{Name: lastingTable, Family: nftables.TableFamilyINet}, Chains: chains}.Write(conn)
 	}
 	if err == nil {
 		err = f.writeOwned(chains)
@@ -102,58 +102,26 @@ func RemoveConfinement() error {
 	if err != nil {
 		return err
 	}
-	table, err := conn.ListTableOfFamily(lastingTable, nftables.TableFamilyINet)
-	if err != nil {
-		return nil // the host lacks the table, or nftables
-	}
-	conn.DelTable(table)
-	if err := conn.Flush(); err != nil {
+	none := kernel.Ruleset{Table: &nftables.Table{Name: lastingTable, Family: nftables.TableFamilyINet}}
+	if err := none.Write(conn); err != nil {
 		return fmt.Errorf("delete the table %s: %w", lastingTable, err)
 	}
 	return nil
 }
 
-func (f *Confiner) writeOwned(chains []chain) (err error) {
+func (f *Confiner) writeOwned(chains []kernel.Chain) (err error) {
 	if f.owner == nil {
 		if f.owner, err = kernel.Nftables(nftables.AsLasting()); err != nil {
 			return err
 		}
 	}
-	return writeChains(f.owner, &nftables.Table{Name: ownedTable, Family: nftables.TableFamilyINet, Flags: nftables.TableFlagOwner}, chains)
-}
-
-type chain struct {
-	name  string
-	hook  *nftables.ChainHook // nil for the target of a jump
-	rules []*nftables.Rule
-}
-
-// writeChains replaces the rules of a table in one transaction, unless they match.
-func writeChains(conn *nftables.Conn, table *nftables.Table, chains []chain) error {
-	differs := func(c chain) bool {
-		actual, err := conn.GetRules(table, &nftables.Chain{Name: c.name})
-		return err != nil || !kernel.SameRules(actual, c.rules)
-	}
-	if !slices.ContainsFunc(chains, differs) {
-		return nil
-	}
-	conn.AddTable(table)
-	for _, c := range chains {
-		target := &nftables.Chain{Table: table, Name: c.name}
-		if c.hook != nil {
-			target.Type = nftables.ChainTypeFilter
-			target.Hooknum = c.hook
-			target.Priority = nftables.ChainPriorityFilter // after DNAT, so the destination is the real one
-		}
-		conn.FlushChain(conn.AddChain(target))
-		kernel.AddRules(conn, target, c.rules)
-	}
-	return conn.Flush()
+	table := &nftables.Table{Name: ownedTable, Family: nftables.TableFamilyINet, Flags: nftables.TableFlagOwner}
+	return kernel.Ruleset{Table: table, Chains: chains}.Write(f.owner)
 }
 
 const confinedChain = "confined"
 
-func (c Confinement) chains() ([]chain, error) {
+func (c Confinement) chains() ([]kernel.Chain, error) {
 	links, err := kernel.Dump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
@@ -171,10 +139,14 @@ func (c Confinement) chains() ([]chain, error) {
 		forward = append(forward, kernel.NewRule("from "+c.FreeBridge, kernel.ArrivesOn(c.FreeBridge), verdict(expr.VerdictAccept)))
 	}
 	forward = append(forward, kernel.NewRule("containers", toConfined()))
-	return []chain{
-		{confinedChain, nil, c.destinationRules(append(inner, "lo"))},
-		{"output", nftables.ChainHookOutput, output},
-		{"forward", nftables.ChainHookForward, forward},
+	filter := func(name string, hook *nftables.ChainHook) nftables.Chain {
+		// The priority is after DNAT, so the destination is the real one.
+		return nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter}
+	}
+	return []kernel.Chain{
+		{Chain: nftables.Chain{Name: confinedChain}, Rules: c.destinationRules(append(inner, "lo"))},
+		{Chain: filter("output", nftables.ChainHookOutput), Rules: output},
+		{Chain: filter("forward", nftables.ChainHookForward), Rules: forward},
 	}, nil
 }
 
