@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -112,9 +111,6 @@ func (p Pooled) describe(ctx context.Context, v unit.Volume) (string, manifest, 
 	return path, m, err
 }
 
-// Filler puts a subvolume's layout into an empty folder.
-type Filler func(ctx context.Context, dir string) error
-
 // stagings returns the folders in which a restore of a volume may wait for Install. The first one whose parent exists
 // is on the disk of the volume.
 func (p Pooled) stagings(ctx context.Context, v unit.Volume) (place string, all []string, _ error) {
@@ -143,8 +139,6 @@ func (p Pooled) isOwnDisk(v unit.Volume, place string) bool {
 	return pool.IsMountPoint(place) && !p.isAttached(v, place)
 }
 
-func exists(path string) bool { _, err := os.Lstat(path); return err == nil }
-
 // Fetch lets a function put a backup of a volume beside its place. It first checks that Install can work. If the volume
 // is new to this machine, its place must have no other data.
 func (p Pooled) Fetch(ctx context.Context, v unit.Volume, isNew bool, report func(bytes int64), fill Filler) error {
@@ -171,35 +165,6 @@ func (p Pooled) Fetch(ctx context.Context, v unit.Volume, isNew bool, report fun
 		return err
 	}
 	return guardDisk(ctx, staging, report, fill)
-}
-
-// guardDisk ends a Filler when the disk is down to its reserve, and flushes the result.
-func guardDisk(ctx context.Context, dir string, report func(bytes int64), fill Filler) error {
-	folder, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer folder.Close()
-	var before, disk unix.Statfs_t
-	if err := cmp.Or(unix.Statfs(dir, &before), demand{}.check(dir, &before)); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	ended := make(chan error)
-	go func() { ended <- fill(ctx, dir) }()
-	for tick := time.Tick(100 * time.Millisecond); ; {
-		select {
-		case err := <-ended:
-			return cmp.Or(context.Cause(ctx), err, os.NewSyscallError("syncfs", unix.Syncfs(int(folder.Fd()))))
-		case <-tick:
-			if err := cmp.Or(unix.Statfs(dir, &disk), demand{}.check(dir, &disk)); err != nil {
-				cancel(fmt.Errorf("the disk is down to its reserve: %w", err))
-			}
-			used := before.Bfree - min(before.Bfree, disk.Bfree)
-			report(int64(used * uint64(disk.Bsize)))
-		}
-	}
 }
 
 // Discard removes the result of Fetch, if there is one.
@@ -266,49 +231,6 @@ func (p Pooled) makePlace(ctx context.Context, m manifest) (string, error) {
 		}
 	}
 	return place, makeParents(filepath.Dir(place), m.Parents)
-}
-
-const lostAndFound = "lost+found"
-
-// installInside is install for a mount point, which cannot be renamed.
-func installInside(tree, place string) error {
-	kept := filepath.Join(place, ".kept-1")
-	for n := 2; exists(kept); n++ {
-		kept = filepath.Join(place, fmt.Sprint(".kept-", n))
-	}
-	if err := os.Mkdir(kept, 0o700); err != nil {
-		return err
-	}
-	defer atomicfile.RemoveEmpty(kept)
-	var root unix.Stat_t
-	if err := unix.Stat(tree, &root); err != nil {
-		return &fs.PathError{Op: "stat", Path: tree, Err: err}
-	}
-	if err := moveEntries(place, kept); err != nil {
-		return err
-	}
-	if err := moveEntries(tree, place); err != nil {
-		return err
-	}
-	return errors.Join(os.Chown(place, int(root.Uid), int(root.Gid)), unix.Chmod(place, root.Mode&^unix.S_IFMT), atomicfile.SyncDir(place))
-}
-
-// moveEntries leaves out what belongs to the disk or to a restore.
-func moveEntries(from, to string) error {
-	entries, err := os.ReadDir(from)
-	if err != nil {
-		return err
-	}
-	for _, e := range entries {
-		name := e.Name()
-		if name == lostAndFound || strings.HasPrefix(name, ".kept-") || strings.HasSuffix(name, stagingSuffix) {
-			continue
-		}
-		if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Unpack is like Extract, for a backup that a function downloads.

@@ -17,18 +17,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// A copy leaves these bytes and inodes free, because the store may be on the same disk.
-const reserve, reserveInodes = 128 << 20, 1000
-
-// demand is what volumes take on one file system.
-type demand struct{ bytes, inodes int64 }
 
 // incoming is a volume on its way to this machine.
 type incoming struct {
@@ -165,41 +158,6 @@ func (v incoming) checkDisk(needed map[uint64]demand) error {
 	return needed[parent.Dev].check(dir, &disk)
 }
 
-// check fails unless the file system of dir can meet the demand and keep the reserve.
-func (d demand) check(dir string, disk *unix.Statfs_t) error {
-	if free, need := disk.Bavail*uint64(disk.Bsize), uint64(d.bytes+reserve); free < need {
-		return fmt.Errorf("the target needs %d MiB in %s, and has %d MiB free", need>>20, dir, free>>20)
-	}
-	if need := uint64(d.inodes + reserveInodes); disk.Files > 0 && disk.Ffree < need { // btrfs reports no inodes
-		return fmt.Errorf("the target needs %d inodes in %s, and has %d free", need, dir, disk.Ffree)
-	}
-	return nil
-}
-
-// reserveGuard ends a stream when the disk of dir is down to its reserve. An estimate can be too low, and
-// other programs write, too.
-type reserveGuard struct {
-	io.Reader
-	dir       string
-	unchecked int // bytes since the last check
-}
-
-func (g *reserveGuard) Read(p []byte) (int, error) {
-	if g.unchecked >= 16<<10 { // a few hundred empty files
-		g.unchecked = 0
-		var disk unix.Statfs_t
-		if err := unix.Statfs(g.dir, &disk); err != nil {
-			return 0, fmt.Errorf("%s: %w", g.dir, err)
-		}
-		if err := (demand{}).check(g.dir, &disk); err != nil {
-			return 0, fmt.Errorf("the disk is down to its reserve: %w", err)
-		}
-	}
-	n, err := g.Reader.Read(p)
-	g.unchecked += n
-	return n, err
-}
-
 // receive does steps 2 and 3.
 func (c *Copier) receive(ctx context.Context, m record.Move, v incoming, report func(int64)) error {
 	if err := os.Mkdir(v.staging(), 0o700); err != nil {
@@ -221,36 +179,4 @@ func (c *Copier) receive(ctx context.Context, m record.Move, v incoming, report 
 		return err
 	}
 	return c.define(ctx, v)
-}
-
-// install renames a tree. Files that have the name so far become PATH.kept-1, PATH.kept-2 and so on.
-// It returns that name, or "".
-func install(tree, path string) (kept string, err error) {
-	if kept, err = setAside(path); err != nil {
-		return "", err
-	}
-	return kept, errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
-}
-
-// setAside frees a path for install.
-func setAside(path string) (kept string, _ error) {
-	if isEmptyFile(path) {
-		return "", os.Remove(path)
-	}
-	_ = unix.Rmdir(path) // succeeds only if it is empty
-	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil }
-	for n := 1; exists(path); n++ {
-		if kept = fmt.Sprint(path, ".kept-", n); !exists(kept) {
-			if err := os.Rename(path, kept); err != nil {
-				return "", err
-			}
-		}
-	}
-	return kept, nil
-}
-
-// isEmptyFile is true for the file that the mount of a single file leaves behind.
-func isEmptyFile(path string) bool {
-	info, err := os.Lstat(path)
-	return err == nil && info.Mode().IsRegular() && info.Size() == 0
 }
