@@ -197,11 +197,11 @@ func (c *Copier) findUnused(ctx context.Context, name string) (recorded, error) 
 
 // unpack returns the path of the new folder, or of the new file for a volume that is one.
 func (v incoming) unpack(ctx context.Context, r io.Reader) (string, error) {
-	if err := os.Mkdir(v.staging(), 0o700); err != nil {
-		return "", err
-	}
-	tree := filepath.Join(v.staging(), "data")
-	hasRoot, err := filetree.ReadTar(ctx, &reserveGuard{Reader: r, dir: filepath.Dir(v.path)}, tree, v.path)
+	var hasRoot bool
+	tree, err := v.fetch(r, func(r io.Reader, tree string) (err error) {
+		hasRoot, err = filetree.ReadTar(ctx, r, tree, v.path)
+		return err
+	})
 	if err != nil {
 		return "", err
 	}

@@ -42,8 +42,32 @@ func (d demand) check(dir string, disk *unix.Statfs_t) error {
 	return nil
 }
 
-// reserveGuard ends a stream when the disk of dir is down to its reserve. An estimate can be too low, and
-// other programs write, too.
+// checkReserve fails if the disk of dir is down to its reserve. An estimate can be too low, and other programs write, too.
+func checkReserve(dir string) (disk unix.Statfs_t, _ error) {
+	if err := unix.Statfs(dir, &disk); err != nil {
+		return disk, fmt.Errorf("%s: %w", dir, err)
+	}
+	if err := (demand{}).check(dir, &disk); err != nil {
+		return disk, fmt.Errorf("the disk is down to its reserve: %w", err)
+	}
+	return disk, nil
+}
+
+// staging returns the folder for the unfinished files of a move or an import.
+func (v incoming) staging() string {
+	return filepath.Join(filepath.Dir(v.path), "."+filepath.Base(v.path)+".strake-incoming")
+}
+
+// fetch lets a function turn a stream into a tree in the staging folder, and returns its path. The caller removes that folder.
+func (v incoming) fetch(stream io.Reader, unpack func(r io.Reader, tree string) error) (tree string, _ error) {
+	if err := os.Mkdir(v.staging(), 0o700); err != nil {
+		return "", err
+	}
+	tree = filepath.Join(v.staging(), dataName)
+	return tree, unpack(&reserveGuard{Reader: stream, dir: filepath.Dir(v.path)}, tree)
+}
+
+// reserveGuard ends a stream when checkReserve fails.
 type reserveGuard struct {
 	io.Reader
 	dir       string
@@ -53,12 +77,8 @@ type reserveGuard struct {
 func (g *reserveGuard) Read(p []byte) (int, error) {
 	if g.unchecked >= 16<<10 { // a few hundred empty files
 		g.unchecked = 0
-		var disk unix.Statfs_t
-		if err := unix.Statfs(g.dir, &disk); err != nil {
-			return 0, fmt.Errorf("%s: %w", g.dir, err)
-		}
-		if err := (demand{}).check(g.dir, &disk); err != nil {
-			return 0, fmt.Errorf("the disk is down to its reserve: %w", err)
+		if _, err := checkReserve(g.dir); err != nil {
+			return 0, err
 		}
 	}
 	n, err := g.Reader.Read(p)
@@ -66,14 +86,14 @@ func (g *reserveGuard) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// guardDisk ends a Filler when the disk is down to its reserve, and flushes the result.
+// guardDisk is reserveGuard for a program that writes by itself. It ends the Filler, or flushes the result.
 func guardDisk(ctx context.Context, dir string, report func(bytes int64), fill Filler) error {
 	folder, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer folder.Close()
-	var before, disk unix.Statfs_t
+	var before unix.Statfs_t
 	if err := cmp.Or(unix.Statfs(dir, &before), demand{}.check(dir, &before)); err != nil {
 		return err
 	}
@@ -86,8 +106,9 @@ func guardDisk(ctx context.Context, dir string, report func(bytes int64), fill F
 		case err := <-ended:
 			return cmp.Or(context.Cause(ctx), err, os.NewSyscallError("syncfs", unix.Syncfs(int(folder.Fd()))))
 		case <-tick:
-			if err := cmp.Or(unix.Statfs(dir, &disk), demand{}.check(dir, &disk)); err != nil {
-				cancel(fmt.Errorf("the disk is down to its reserve: %w", err))
+			disk, err := checkReserve(dir)
+			if err != nil {
+				cancel(err)
 			}
 			used := before.Bfree - min(before.Bfree, disk.Bfree)
 			report(int64(used * uint64(disk.Bsize)))
@@ -110,15 +131,23 @@ func setAside(path string) (kept string, _ error) {
 		return "", os.Remove(path)
 	}
 	_ = unix.Rmdir(path) // succeeds only if it is empty
-	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil }
-	for n := 1; exists(path); n++ {
-		if kept = fmt.Sprint(path, ".kept-", n); !exists(kept) {
-			if err := os.Rename(path, kept); err != nil {
-				return "", err
-			}
-		}
+	if !exists(path) {
+		return "", nil
+	}
+	kept = unusedName(path + ".kept-")
+	if err := os.Rename(path, kept); err != nil {
+		return "", err
 	}
 	return kept, nil
+}
+
+// unusedName returns a prefix with the first number that gives no existing path.
+func unusedName(prefix string) string {
+	for n := 1; ; n++ {
+		if name := fmt.Sprint(prefix, n); !exists(name) {
+			return name
+		}
+	}
 }
 
 // isEmptyFile is true for the file that the mount of a single file leaves behind.
@@ -131,10 +160,7 @@ const lostAndFound = "lost+found"
 
 // installInside is install for a mount point, which cannot be renamed.
 func installInside(tree, place string) error {
-	kept := filepath.Join(place, ".kept-1")
-	for n := 2; exists(kept); n++ {
-		kept = filepath.Join(place, fmt.Sprint(".kept-", n))
-	}
+	kept := unusedName(filepath.Join(place, ".kept-"))
 	if err := os.Mkdir(kept, 0o700); err != nil {
 		return err
 	}

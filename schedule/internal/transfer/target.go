@@ -31,11 +31,6 @@ type incoming struct {
 	path  string
 }
 
-// staging returns the directory for the unfinished copy.
-func (v incoming) staging() string {
-	return filepath.Join(filepath.Dir(v.path), "."+filepath.Base(v.path)+".strake-incoming")
-}
-
 // Copy does step 1 for a move that is preparing, and all steps for one that is copying.
 func (c *Copier) Copy(ctx context.Context, m record.Move, report func(record.MoveProgress)) error {
 	select {
@@ -160,13 +155,13 @@ func (v incoming) checkDisk(needed map[uint64]demand) error {
 
 // receive does steps 2 and 3.
 func (c *Copier) receive(ctx context.Context, m record.Move, v incoming, report func(int64)) error {
-	if err := os.Mkdir(v.staging(), 0o700); err != nil {
-		return err
-	}
 	defer os.RemoveAll(v.staging())
-	tree := filepath.Join(v.staging(), "data")
-	guard := func(r io.Reader) io.Reader { return &reserveGuard{Reader: r, dir: filepath.Dir(v.path)} }
-	if err := c.get(ctx, m, v.index, "files", func(r io.Reader) error { return filetree.Receive(ctx, guard(r), tree, report) }); err != nil {
+	var tree string
+	err := c.get(ctx, m, v.index, "files", func(stream io.Reader) (err error) {
+		tree, err = v.fetch(stream, func(r io.Reader, tree string) error { return filetree.Receive(ctx, r, tree, report) })
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(ctx.Err(), c.checkUnused(ctx, v)); err != nil {
