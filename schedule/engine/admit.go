@@ -87,12 +87,12 @@ func onMachine(cache *recordstore.Cache, names []string, machine string) []strin
 
 // admit completes a requested move with its group and its machine. It returns the move unchanged while
 // one of the units has another move.
-func (r *rollouts) admit(m record.Move) record.Move {
+func (mv *mover) admit(m record.Move) record.Move {
 	if m.Volumes != nil {
-		return r.admitVolumes(m)
+		return mv.admitVolumes(m)
 	}
-	group := slices.Concat(m.Units[:1], onMachine(r.cache, r.layout.Group(m.Units[0]), m.From))
-	if r.awaitsWave(m) || slices.ContainsFunc(r.unitsOf(record.Move{Units: group}), func(u record.Unit) bool { return u.Move != nil }) {
+	group := slices.Concat(m.Units[:1], onMachine(mv.cache, mv.layout.Group(m.Units[0]), m.From))
+	if mv.awaitsWave(m) || slices.ContainsFunc(mv.unitsOf(record.Move{Units: group}), func(u record.Unit) bool { return u.Move != nil }) {
 		return m
 	}
 	if m.Cause == record.MoveRestart {
@@ -101,21 +101,21 @@ func (r *rollouts) admit(m record.Move) record.Move {
 	m.Units = group
 	isPlanned := func(id string) bool { return id == m.To }
 	isUntried := func(id string) bool { return !slices.Contains(m.Tried, id) }
-	choices, reason := []func(string) bool{isPlanned}, r.layout.MachineName(m.To)+" has no room"
+	choices, reason := []func(string) bool{isPlanned}, mv.layout.MachineName(m.To)+" has no room"
 	switch m.Cause {
 	case record.MoveDrain:
 		choices = []func(string) bool{func(id string) bool { return isPlanned(id) && isUntried(id) }, isUntried, func(string) bool { return true }}
 	case record.MoveHeal:
-		if reason = r.whyStay(m); reason == "" {
+		if reason = mv.whyStay(m); reason == "" {
 			mayHelp := func(id string) bool {
-				to, _ := r.cache.Machine(id)
+				to, _ := mv.cache.Machine(id)
 				return isUntried(id) && !to.Conditions.BreaksUnits()
 			}
 			choices, reason = []func(string) bool{mayHelp}, "it has failed on each machine that can take it"
 		}
 	}
 	for _, allowed := range choices {
-		if to, ports := r.relocate(m, r.layout, allowed); to != "" {
+		if to, ports := mv.relocate(m, mv.layout, allowed); to != "" {
 			m.To, m.Ports = to, ports
 			return enter(m, record.MovePending, "")
 		}
@@ -128,16 +128,16 @@ func (r *rollouts) admit(m record.Move) record.Move {
 }
 
 // whyStay returns why a group must not move to heal, or "".
-func (r *rollouts) whyStay(m record.Move) string {
-	for _, u := range r.unitsOf(m) {
-		switch home := r.layout.Home(u.Name); {
+func (mv *mover) whyStay(m record.Move) string {
+	for _, u := range mv.unitsOf(m) {
+		switch home := mv.layout.Home(u.Name); {
 		case home.Reason != "":
 			return home.Reason
 		case len(unit.PossibleData(u.Name, u.File))+len(u.File.Values("Service", "ReadWritePaths")) > 0:
 			return u.Name + " may have data on its machine"
 		case u.Profile.Job:
 			return "it is tied to the job " + u.Name
-		case m.Rounds > 0 && r.verdict(u.Name).Kind == record.Working:
+		case m.Rounds > 0 && mv.verdict(u.Name).Kind == record.Working:
 			return "another move would interrupt " + u.Name
 		case u.Options.NotMovable || u.Options.NoHeal:
 			return u.Name + " has Movable=no or Heal=no"
@@ -148,7 +148,7 @@ func (r *rollouts) whyStay(m record.Move) string {
 
 // relocate returns the best of the allowed machines for the units of a move, and their dynamic ports there.
 // It returns "" if none can take them all.
-func (r *rollouts) relocate(m record.Move, l *layout.Layout, allowed func(id string) bool) (to string, ports map[string][]uint16) {
+func (mv *mover) relocate(m record.Move, l *layout.Layout, allowed func(id string) bool) (to string, ports map[string][]uint16) {
 	c := l.Cluster()
 	for i, machine := range c.Machines {
 		switch {
@@ -171,7 +171,7 @@ func (r *rollouts) relocate(m record.Move, l *layout.Layout, allowed func(id str
 			}
 		}
 	}
-	plan, _ := schedule.Compute(c, schedule.Options{Strategy: r.strategy}) // the registry has only valid entries
+	plan, _ := schedule.Compute(c, schedule.Options{Strategy: mv.strategy}) // the registry has only valid entries
 	placed := 0
 	ports = map[string][]uint16{}
 	for _, s := range plan.Steps {

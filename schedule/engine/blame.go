@@ -40,7 +40,7 @@ func blameFor(site record.Service, u record.Unit, relatives []record.Unit) blame
 }
 
 // hasNearerChange reports whether another unit is on trial that a site reaches through fewer dependencies than u.
-func (r *rollouts) hasNearerChange(site record.Service, u record.Unit, relatives []record.Unit) bool {
+func (ob *observer) hasNearerChange(site record.Service, u record.Unit, relatives []record.Unit) bool {
 	isOnTrial := func(other record.Unit) bool {
 		return other.RollingOut() && other.Rollout.State == record.RolloutUpdating
 	}
@@ -62,7 +62,7 @@ func (r *rollouts) hasNearerChange(site record.Service, u record.Unit, relatives
 		}
 		rest = beyond
 		isReached = func(other record.Unit) bool {
-			return slices.ContainsFunc(ring, func(near record.Unit) bool { return r.awaitsNext(near, other.Name) || followsOnMachine(near, other) })
+			return slices.ContainsFunc(ring, func(near record.Unit) bool { return ob.awaitsNext(near, other.Name) || followsOnMachine(near, other) })
 		}
 	}
 }

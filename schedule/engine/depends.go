@@ -45,8 +45,8 @@ func (r *rollouts) isAboutToStart(name string, follower, next record.Unit) bool 
 }
 
 // awaitsNext reports whether a unit, or the file that its rollout brings, has another unit in DependsOn=.
-func (r *rollouts) awaitsNext(u record.Unit, other string) bool {
-	if u.RollingOut() && r.files[fileOfUnit{u.Name, u.Rollout.New}].Profile.Compose.Awaits(other) {
+func (ob *observer) awaitsNext(u record.Unit, other string) bool {
+	if u.RollingOut() && ob.files[fileOfUnit{u.Name, u.Rollout.New}].Profile.Compose.Awaits(other) {
 		return true
 	}
 	return u.Profile.Compose.Awaits(other)

@@ -236,8 +236,8 @@ func (e *Engine) lead(ctx context.Context, t term) {
 	}()
 	l := newLeader(e)
 	var running sync.WaitGroup
-	running.Go(func() { l.rollouts.run(leadCtx) })
-	running.Go(func() { l.releases.run(leadCtx) })
+	running.Go(func() { e.onDemand(leadCtx, "rollouts", l.rollouts.wake, l.rollouts.follow) })
+	running.Go(func() { e.onDemand(leadCtx, "releases", l.releases.wake, l.releases.follow) })
 	running.Go(func() { l.chronicle.run(leadCtx) })
 	running.Go(func() { l.upkeep.run(leadCtx) })
 	running.Go(func() { l.history.followMachines(leadCtx, e.interval()) })
@@ -298,4 +298,26 @@ func (e *Engine) renewLease(ctx context.Context, t term) error {
 		}
 	}
 	return nil
+}
+
+// onDemand calls follow after each element of wake, and retries it after an error. It returns when ctx ends.
+func (e *Engine) onDemand(ctx context.Context, what string, wake <-chan struct{}, follow func(context.Context) error) {
+	pause := e.interval()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wake:
+		}
+		for ctx.Err() == nil {
+			err := follow(ctx)
+			if err == nil {
+				break
+			}
+			if ctx.Err() == nil {
+				e.log.Warn(what+" cannot read the registry, retrying", "err", err)
+			}
+			_ = wait.Sleep(ctx, pause)
+		}
+	}
 }

@@ -32,8 +32,8 @@ type update struct {
 }
 
 // verdict judges a unit that is not global.
-func (r *rollouts) verdict(name string) record.Verdict {
-	return r.layout.Judge(name, r.cache.States(name))[0]
+func (ob *observer) verdict(name string) record.Verdict {
+	return ob.layout.Judge(name, ob.cache.States(name))[0]
 }
 
 // isGathered reports whether the units of a group are loaded on one machine, as far as they can be. A machine need
@@ -224,14 +224,14 @@ func (r *rollouts) observe(u, next record.Unit, v record.Verdict) (done bool, pr
 }
 
 // explainFailure returns the message of a rollout whose trial has failed.
-func (r *rollouts) explainFailure(u, next record.Unit, f *trial.Failure) string {
+func (ob *observer) explainFailure(u, next record.Unit, f *trial.Failure) string {
 	switch v := f.Verdict; {
 	case !f.Changed:
 		return fmt.Sprintf("%s worked before, but now %s", f.Name, v) + dataHint(v)
 	case f.After == 0:
 		return "unit " + v.String() + dataHint(v)
 	case v.Machine == "":
-		return r.noMachine(r.whyUnplaced(u.Name), next, r.layout.Home(u.Name))
+		return ob.noMachine(ob.whyUnplaced(u.Name), next, ob.layout.Home(u.Name))
 	case f.State.Run.Unchecked:
 		return fmt.Sprintf("unit has not passed its health check after %v", f.After)
 	case v.Kind == record.Unhealthy:
@@ -241,19 +241,19 @@ func (r *rollouts) explainFailure(u, next record.Unit, f *trial.Failure) string 
 }
 
 // noMachine returns the message of a rollout whose file fits nowhere. If data binds the unit, it names the ways out.
-func (r *rollouts) noMachine(why string, u record.Unit, home layout.Home) string {
+func (ob *observer) noMachine(why string, u record.Unit, home layout.Home) string {
 	message := "no machine can run the unit: " + why
 	hasOnlyPin := home.Machine != "" && len(u.Profile.Volumes) == 0
 	if home.Reason == "" || hasOnlyPin {
 		return message
 	}
 	isOut := func(v record.Volume) bool {
-		_, isUp := r.cache.Machine(v.Machine)
-		isOfGroup := v.UsedBy(u.Name) || slices.ContainsFunc(r.layout.Group(u.Name), v.UsedBy)
+		_, isUp := ob.cache.Machine(v.Machine)
+		isOfGroup := v.UsedBy(u.Name) || slices.ContainsFunc(ob.layout.Group(u.Name), v.UsedBy)
 		isWanted := slices.ContainsFunc(u.Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
 		return (isOfGroup || isWanted) && !v.Forgotten && !isUp
 	}
-	if slices.ContainsFunc(r.cache.Volumes(), isOut) { // a fail-over may be on its way
+	if slices.ContainsFunc(ob.cache.Volumes(), isOut) { // a fail-over may be on its way
 		return message + "; strake status has the next step: apply again when the data is back"
 	}
 	return message + `; see: fleetctl volume list; "volume move" moves the data, and "volume forget" gives it up`
@@ -268,16 +268,16 @@ func dataHint(v record.Verdict) string {
 }
 
 // onTrial returns what a trial needs to know about a unit with a verdict.
-func (r *rollouts) onTrial(u record.Unit, v record.Verdict) trial.Unit {
-	m, _ := r.cache.Machine(v.Machine)
-	return trial.Unit{Unit: u, Verdict: v, State: r.states(u)[v.Machine], Tied: r.layout.Group(u.Name) != nil, Confirms: m.Moves}
+func (ob *observer) onTrial(u record.Unit, v record.Verdict) trial.Unit {
+	m, _ := ob.cache.Machine(v.Machine)
+	return trial.Unit{Unit: u, Verdict: v, State: ob.states(u)[v.Machine], Tied: ob.layout.Group(u.Name) != nil, Confirms: m.Moves}
 }
 
-func (r *rollouts) whyUnplaced(name string) string {
-	if r.layout.Home(name).Reason != "" {
-		return r.layout.WhyUnplaced(name)
+func (ob *observer) whyUnplaced(name string) string {
+	if ob.layout.Home(name).Reason != "" {
+		return ob.layout.WhyUnplaced(name)
 	}
-	e, err := schedule.Explain(r.layout.Cluster(), name)
+	e, err := schedule.Explain(ob.layout.Cluster(), name)
 	if err != nil {
 		return err.Error()
 	}

@@ -34,7 +34,7 @@ func (r *rollouts) chooseOrder(ctx context.Context, u, f record.Unit, awaited de
 	switch {
 	case planned.OnlyReroutes(u.Name, u.File, next.File):
 		return order{}, nil
-	case r.hasProvenStandIn(u):
+	case r.mover.hasProvenStandIn(u):
 		return order{message: "the new version serves, and the old one finishes its requests"}, nil
 	}
 	if obstacle := planned.WhyOneRun(r.units, u, next); obstacle != "" {
@@ -104,37 +104,37 @@ const lullLife = 2 * time.Second
 
 // awaitsLongRequests reports whether some units must go on, because their stop would cut a download. Their sites get
 // new requests meanwhile, so no visitor waits. The limit is DrainTimeout=.
-func (r *rollouts) awaitsLongRequests(units ...record.Unit) bool {
+func (ob *observer) awaitsLongRequests(units ...record.Unit) bool {
 	var sites []unit.Frontend
 	var limit time.Duration
-	for _, site := range r.sitesOf(units) {
+	for _, site := range ob.sitesOf(units) {
 		if len(site.Backends) == 1 {
 			sites = append(sites, site.Frontend)
 			limit = max(limit, site.DrainTimeout)
 		}
 	}
-	source := r.sites.visits
+	source := ob.sites.visits
 	if source == nil || sites == nil {
 		return false
 	}
-	l := r.lulls[units[0].Name]
+	l := ob.lulls[units[0].Name]
 	if l == nil {
-		l = &lull{begin: r.now}
-		r.lulls[units[0].Name] = l
+		l = &lull{begin: ob.now}
+		ob.lulls[units[0].Name] = l
 	}
-	l.asked = r.now
+	l.asked = ob.now
 	if l.counting != nil && l.counting.isDone() {
 		l.hasCome = l.counting.result == 0
 		l.hasSeenOne = !l.hasCome
 		l.counting = nil
 	}
-	if l.hasCome || r.isPast(l.begin.Add(limit)) {
+	if l.hasCome || ob.isPast(l.begin.Add(limit)) {
 		return false
 	}
 	if l.counting == nil {
-		l.counting = startLook(&r.sites, func(ctx context.Context) int { return source.LongRequests(ctx, sites) })
+		l.counting = startLook(&ob.sites, func(ctx context.Context) int { return source.LongRequests(ctx, sites) })
 	}
-	r.continueAt(time.Now().Add(20 * time.Millisecond))
+	ob.continueAt(time.Now().Add(20 * time.Millisecond))
 	return true
 }
 

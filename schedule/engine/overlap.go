@@ -19,35 +19,35 @@ import (
 // This file has the steps of a move that starts first, see record.Move.StartFirst.
 
 // startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
-func (r *rollouts) startsFirst(m record.Move) bool {
-	units := r.unitsOf(m)
-	return m.From != m.To && m.Volumes == nil && planned.WhyOneMachine(r.units, units) == "" && slices.ContainsFunc(units, r.isServing)
+func (mv *mover) startsFirst(m record.Move) bool {
+	units := mv.unitsOf(m)
+	return m.From != m.To && m.Volumes == nil && planned.WhyOneMachine(mv.units, units) == "" && slices.ContainsFunc(units, mv.isServing)
 }
 
-func (r *rollouts) isServing(u record.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }
+func (ob *observer) isServing(u record.Unit) bool { return ob.states(u)[u.Machine].Run.Serving != "" }
 
 // overlap runs the units as guests on To, until they have passed their trial.
-func (r *rollouts) overlap(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
-	units := r.unitsOf(m)
+func (mv *mover) overlap(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
+	units := mv.unitsOf(m)
 	hasGuests := !slices.ContainsFunc(units, func(u record.Unit) bool { return !isGuestOf(m, u) })
-	if !r.isUp(m.From) && r.isUp(m.To) && hasGuests { // the guests are all that is left
+	if !mv.isUp(m.From) && mv.isUp(m.To) && hasGuests { // the guests are all that is left
 		return enter(m, record.MoveStarting, ""), nil
 	}
-	if reason := r.whyCancel(m); reason != "" {
+	if reason := mv.whyCancel(m); reason != "" {
 		return enter(m, record.MoveCancelled, reason), nil
 	}
 	if !hasGuests {
-		return m, r.addGuests(ctx, m)
+		return m, mv.addGuests(ctx, m)
 	}
 	if procedure.KindOf(m) == procedure.StandIn {
-		return r.tryStandIn(m, w), nil
+		return mv.tryStandIn(m, w), nil
 	}
 	for _, u := range units { // asGuest needs the files
-		if _, err := r.file(ctx, u.Name, u.Stored.Guest.Hash); err != nil {
+		if _, err := mv.file(ctx, u.Name, u.Stored.Guest.Hash); err != nil {
 			return m, err
 		}
 	}
-	switch passed, problem := r.observeMove(m, m.To, w); {
+	switch passed, problem := mv.observeMove(m, m.To, w); {
 	case problem != "":
 		return fail(m, problem), nil
 	case passed:
@@ -63,14 +63,14 @@ func isGuestOf(m record.Move, u record.Unit) bool {
 }
 
 // addGuests gives To the group as a whole.
-func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
+func (mv *mover) addGuests(ctx context.Context, m record.Move) (err error) {
 	if len(m.Units) > 1 {
-		if err := r.reg.Hold(ctx, m.Units); err != nil {
+		if err := mv.reg.Hold(ctx, m.Units); err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
+		defer func() { err = errors.Join(err, mv.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
 	}
-	for _, u := range r.unitsOf(m) {
+	for _, u := range mv.unitsOf(m) {
 		g := stored.Guest{Machine: m.To, Hash: u.Hash, IsBeside: m.To == m.From}
 		if m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			if g.Hash, err = unit.ParseHash(m.Hash); err != nil {
@@ -78,11 +78,11 @@ func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
 			}
 		}
 		if ports := m.Ports[u.Name]; ports != nil {
-			if err := r.reg.SetPorts(ctx, u.Name, m.To, ports); err != nil {
+			if err := mv.reg.SetPorts(ctx, u.Name, m.To, ports); err != nil {
 				return err
 			}
 		}
-		if err := r.reg.SetGuest(ctx, u.Name, g); err != nil {
+		if err := mv.reg.SetGuest(ctx, u.Name, g); err != nil {
 			return err
 		}
 	}
@@ -90,18 +90,18 @@ func (r *rollouts) addGuests(ctx context.Context, m record.Move) (err error) {
 }
 
 // removeGuests removes the guests that no move needs. It reports whether it must look again.
-func (r *rollouts) removeGuests(ctx context.Context) (unfinished bool) {
-	for _, u := range r.units {
+func (mv *mover) removeGuests(ctx context.Context) (unfinished bool) {
+	for _, u := range mv.units {
 		if g, m := u.Stored.Guest, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
 			continue
 		}
-		if u.Stored.Guest.IsBeside && r.needsStandIn(u) {
+		if u.Stored.Guest.IsBeside && mv.needsStandIn(u) {
 			unfinished = true
 			continue
 		}
-		if err := r.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
-			r.log.Warn("second run of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
-			r.continueAt(time.Now().Add(r.interval))
+		if err := mv.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
+			mv.log.Warn("second run of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
+			mv.continueAt(time.Now().Add(mv.interval))
 			unfinished = true
 		}
 	}
@@ -109,16 +109,16 @@ func (r *rollouts) removeGuests(ctx context.Context) (unfinished bool) {
 }
 
 // asGuest returns a unit with the file of its guest.
-func (r *rollouts) asGuest(u record.Unit) record.Unit {
-	if f, ok := r.files[fileOfUnit{u.Name, u.Stored.Guest.Hash}]; ok {
+func (ob *observer) asGuest(u record.Unit) record.Unit {
+	if f, ok := ob.files[fileOfUnit{u.Name, u.Stored.Guest.Hash}]; ok {
 		u.File, u.Hash, u.Options, u.Profile = f.File, f.Hash, f.Options, f.Profile
 	}
 	return u
 }
 
-func (r *rollouts) judgeGuest(u record.Unit) record.Verdict {
-	state := cmp.Or(r.states(u)[u.Stored.Guest.Machine], record.UnitState{Machine: u.Stored.Guest.Machine})
-	return record.Judge(r.asGuest(u), state, "")
+func (ob *observer) judgeGuest(u record.Unit) record.Verdict {
+	state := cmp.Or(ob.states(u)[u.Stored.Guest.Machine], record.UnitState{Machine: u.Stored.Guest.Machine})
+	return record.Judge(ob.asGuest(u), state, "")
 }
 
 // isLastInstance reports whether clients would lack an instance while a unit restarts in place.
@@ -153,7 +153,7 @@ func (r *rollouts) moveForRollout(ctx context.Context, u record.Unit) (m record.
 	}
 	all := slices.Clone(r.units)
 	all[slices.IndexFunc(all, func(other record.Unit) bool { return other.Name == u.Name })] = next
-	if m.To, m.Ports = r.relocate(m, r.cache.LayoutOf(all), func(string) bool { return true }); m.To == "" {
+	if m.To, m.Ports = r.mover.relocate(m, r.cache.LayoutOf(all), func(string) bool { return true }); m.To == "" {
 		return m, "no other machine can take a second run", nil
 	}
 	return m, "", nil

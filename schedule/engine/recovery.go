@@ -12,14 +12,14 @@ import (
 // startOnOtherData is startOnCopy for a fail-over or a restore. It also restarts the jobs on other machines that the
 // data lacks. A Compose job waits for its servers itself, so it restarts at once. Another job restarts when the units
 // of the move have had their trial.
-func (r *rollouts) startOnOtherData(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
-	next, err := r.startOnCopy(ctx, m, w)
+func (mv *mover) startOnOtherData(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
+	next, err := mv.startOnCopy(ctx, m, w)
 	isFirst := !w.hasAskedJobs
 	isTime := isFirst || next.Finished()
 	if err != nil || m.Group.Undo != nil || !isTime { // the jobs of an undo have their old files
 		return next, err
 	}
-	units, err := r.reg.Units(ctx) // the cache may lack the runs that the target has changed
+	units, err := mv.reg.Units(ctx) // the cache may lack the runs that the target has changed
 	if err != nil {
 		return m, err
 	}
@@ -31,7 +31,7 @@ func (r *rollouts) startOnOtherData(ctx context.Context, m record.Move, w *phase
 		if !isDue {
 			continue
 		}
-		_, err := r.reg.RequestRestart(ctx, []string{job.Name})
+		_, err := mv.reg.RequestRestart(ctx, []string{job.Name})
 		if err != nil && !errors.Is(err, recordstore.ErrMoveChanged) {
 			return m, err
 		}

@@ -35,7 +35,7 @@ type releases struct {
 	history  *history
 	wake     chan struct{} // capacity 1; has an element if a release may be under way
 
-	// These fields are owned by the goroutine of run.
+	// These fields are owned by the goroutine of follow.
 	cache *recordstore.Cache
 	runs  map[record.ApplicationName]*releaseRun
 }
@@ -62,27 +62,6 @@ func newReleases(e *Engine, h *history) *releases {
 }
 
 func isUnderWay(h release.History) bool { return h.Present().IsUnderWay() }
-
-// run waits for releases and carries them out until ctx ends.
-func (r *releases) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.wake:
-		}
-		for ctx.Err() == nil {
-			err := r.follow(ctx)
-			if err == nil {
-				break
-			}
-			if ctx.Err() == nil {
-				r.log.Warn("releases cannot read the registry, retrying", "err", err)
-			}
-			_ = wait.Sleep(ctx, r.interval)
-		}
-	}
-}
 
 // follow advances the releases until all have ended.
 func (r *releases) follow(ctx context.Context) error {

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -13,7 +11,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -60,66 +57,22 @@ const (
 // All decisions are in the registry, so a new leader can continue a rollout. Only the timers
 // for HealthGrace and HealthTimeout start again.
 type rollouts struct {
-	reg      *recordstore.Registry
+	*observer
+	mover    *mover
 	journals journals
-	interval time.Duration // before a failed request is retried
-	log      *slog.Logger
-	strategy schedule.Strategy
-	counters *counters
-	store    *storeHealth
-	history  *history
 	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out, or a move has changed
 
-	// These fields are owned by the goroutine of run.
-	cache   *recordstore.Cache
-	layout  *layout.Layout // of this iteration
-	now     time.Time      // begin of this iteration
-	units   []record.Unit  // of this iteration
-	files   map[fileOfUnit]record.Unit
+	// These fields are owned by the goroutine of follow.
 	updates map[unitOnMachine]*update
-	jobs    []runningJob           // of this iteration
-	moves   []record.Move          // of this iteration
-	busy    map[string]int         // units with a move or a rollout under way, by groupOf
-	watches map[string]*phaseWatch // by procedure.MoveKey
-	sites   siteTrials
-	lulls   map[string]*lull // by unit
-	next    time.Time        // of the next iteration if nothing changes; zero if there is none
-}
-
-type fileOfUnit struct {
-	unit string
-	hash unit.Hash
+	jobs    []runningJob // of this iteration
 }
 
 type unitOnMachine struct{ unit, machine string }
 
 func newRollouts(e *Engine, h *history) *rollouts {
-	return &rollouts{
-		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
-		reg: e.cfg.records(), journals: journals{e.cfg.Journal, e.log}, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
-		sites: siteTrials{visits: e.cfg.Host.Visits, self: e.cfg.MachineID},
-	}
-}
-
-// run waits for rollouts and makes them until ctx ends.
-func (r *rollouts) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.wake:
-		}
-		for ctx.Err() == nil {
-			err := r.follow(ctx)
-			if err == nil {
-				break
-			}
-			if ctx.Err() == nil {
-				r.log.Warn("rollouts cannot read the registry, retrying", "err", err)
-			}
-			_ = wait.Sleep(ctx, r.interval)
-		}
-	}
+	r := &rollouts{observer: newObserver(e, h), journals: journals{e.cfg.Journal, e.log}, wake: make(chan struct{}, 1)}
+	r.mover = &mover{observer: r.observer, strategy: e.cfg.Schedule.Strategy, counters: &e.counters, failRollout: r.failRollout}
+	return r
 }
 
 // follow makes rollouts until all have ended, or until ctx ends.
@@ -131,7 +84,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 	defer cache.Close()
 	defer r.sites.start(ctx)()
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]record.Unit{}, map[unitOnMachine]*update{}
-	r.watches = map[string]*phaseWatch{}
+	r.mover.watches = map[string]*phaseWatch{}
 	r.lulls = map[string]*lull{}
 	for {
 		_ = wait.Sleep(ctx, min(time.Duration(1+len(r.units)/100)*rolloutDelay, maxRolloutDelay))
@@ -140,7 +93,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 		r.survey()
 		r.forgetSites()
 		r.forgetLulls()
-		moving := r.advanceMoves(ctx)
+		moving := r.mover.advance(ctx)
 		groups := r.groups()
 		if len(groups) == 0 && !moving {
 			return nil
@@ -167,13 +120,6 @@ func (r *rollouts) follow(ctx context.Context) error {
 		case <-cache.Changed():
 		case <-timer:
 		}
-	}
-}
-
-// continueAt requests an iteration at time t, even if nothing changes.
-func (r *rollouts) continueAt(t time.Time) {
-	if t.After(r.now) && (r.next.IsZero() || t.Before(r.next)) {
-		r.next = t
 	}
 }
 
@@ -543,31 +489,4 @@ func (r *rollouts) admits(m record.Machine, u record.Unit, f record.Unit) bool {
 	s, _, err := unitfile.Read(u.Name, f.File, unitfile.Off)
 	ok, _ := schedule.AdmitsGlobal(m.Schedulable(), there, s)
 	return err == nil && ok
-}
-
-// states returns the states of a unit by machine.
-func (r *rollouts) states(u record.Unit) map[string]record.UnitState {
-	states := map[string]record.UnitState{}
-	for _, s := range r.cache.States(u.Name) {
-		states[s.Machine] = s
-	}
-	return states
-}
-
-// file returns a launched unit with a file from the registry. It has no machine.
-func (r *rollouts) file(ctx context.Context, name string, h unit.Hash) (record.Unit, error) {
-	key := fileOfUnit{name, h}
-	if u, ok := r.files[key]; ok {
-		return u, nil
-	}
-	u := record.Unit{Name: name, DesiredState: record.Launched}
-	f, err := r.reg.File(ctx, h)
-	if err == nil {
-		u, err = u.WithFile(f)
-	}
-	if err != nil {
-		return u, fmt.Errorf("unit %s: %w", name, err)
-	}
-	r.files[key] = u
-	return u, nil
 }

@@ -221,9 +221,9 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 }
 
 // observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.
-func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
+func (ob *observer) observeSites(t *siteTrial, u record.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
 	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == stored.ServingWithdrawn }
-	isOff := r.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
+	isOff := ob.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
 	isTooEarly := !unitsPassed && slices.ContainsFunc(units, isDown)
 	if isOff || isTooEarly {
 		*t = siteTrial{}
@@ -231,17 +231,17 @@ func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit,
 	}
 	if t.roots == nil {
 		*t = siteTrial{
-			begin:      r.now,
-			visitsFrom: r.now,
+			begin:      ob.now,
+			visitsFrom: ob.now,
 			roots:      map[siteBackend]*rootSeries{},
 			visits:     map[unit.Frontend]*trial.Check{},
 		}
 	}
-	relatives := r.relatives(u)
-	isUnsettled := slices.ContainsFunc(relatives, r.isRestarting)
+	relatives := ob.relatives(u)
+	isUnsettled := slices.ContainsFunc(relatives, ob.isRestarting)
 	limit := trial.WarmUpOf(units)
 	passed = unitsPassed
-	for _, site := range r.lookAtSites(t, u, relatives, units) {
+	for _, site := range ob.lookAtSites(t, u, relatives, units) {
 		b := site.before
 		blame := blameFor(site.Service, u, relatives)
 		if site.failing == nil {
@@ -257,20 +257,20 @@ func (r *rollouts) observeSites(t *siteTrial, u record.Unit, units []trial.Unit,
 		}
 		passed = false
 		var delay time.Duration
-		if r.hasNearerChange(site.Service, u, relatives) {
+		if ob.hasNearerChange(site.Service, u, relatives) {
 			delay = headStart
 		}
 		for _, c := range site.failing {
 			if isUnsettled || blame == blameOwner {
-				c.Excuse(r.now)
+				c.Excuse(ob.now)
 			}
 			switch {
-			case c.HasFailed(r.now, limit+delay):
-				b.failed = r.now
+			case c.HasFailed(ob.now, limit+delay):
+				b.failed = ob.now
 				const format = "%s worked before, but has failed for %v (HealthTimeout= sets this time): %s"
 				b.problem = fmt.Sprintf(format, site.Frontend, limit, site.fault)
 				return false, b.problem
-			case b.failed.After(t.begin) && b.failed.Before(r.now) && !hasSite(u): // the site would stay down for a second limit
+			case b.failed.After(t.begin) && b.failed.Before(ob.now) && !hasSite(u): // the site would stay down for a second limit
 				return false, b.problem
 			}
 		}
@@ -295,20 +295,20 @@ func (s *siteState) add(c *trial.Check, fault string) {
 }
 
 // lookAtSites takes step 2.
-func (r *rollouts) lookAtSites(t *siteTrial, u record.Unit, relatives []record.Unit, units []trial.Unit) (all []*siteState) {
+func (ob *observer) lookAtSites(t *siteTrial, u record.Unit, relatives []record.Unit, units []trial.Unit) (all []*siteState) {
 	rootSucceeds := map[unit.Frontend]bool{} // of the sites whose visits count
-	for _, service := range r.sitesOf(relatives) {
-		site := &siteState{Service: service, before: r.baselineOf(service.Frontend, u, relatives), isFresh: true}
+	for _, service := range ob.sitesOf(relatives) {
+		site := &siteState{Service: service, before: ob.baselineOf(service.Frontend, u, relatives), isFresh: true}
 		if site.before == nil {
 			continue
 		}
 		all = append(all, site)
 		succeeds, isLinkBad := false, false
 		for _, backend := range backendsOnTrial(service, site.before, units) {
-			root := r.askRoot(t, siteBackend{site.Frontend, backend.Machine, backend.Addr})
+			root := ob.askRoot(t, siteBackend{site.Frontend, backend.Machine, backend.Addr})
 			site.add(&root.Check, fmt.Sprint("GET ", sitecheck.Root(site.Frontend), " ", root.last.Result))
 			isLinkBad = isLinkBad || root.last.IsLinkBad
-			site.isFresh = site.isFresh && root.HasPassed(r.now)
+			site.isFresh = site.isFresh && root.HasPassed(ob.now)
 			succeeds = succeeds || root.last.Succeeds()
 		}
 		if isLinkBad {
@@ -318,7 +318,7 @@ func (r *rollouts) lookAtSites(t *siteTrial, u record.Unit, relatives []record.U
 			rootSucceeds[site.Frontend] = succeeds
 		}
 	}
-	r.countVisits(t, rootSucceeds)
+	ob.countVisits(t, rootSucceeds)
 	for _, site := range all {
 		if _, counts := rootSucceeds[site.Frontend]; counts {
 			site.add(t.visits[site.Frontend], "nearly all requests end with an error or a timeout")
@@ -353,20 +353,20 @@ func (r *rollouts) failSuspects(ctx context.Context, failed record.Unit) error {
 }
 
 // baselineOf returns nil for a site that did not exist before.
-func (r *rollouts) baselineOf(site unit.Frontend, u record.Unit, relatives []record.Unit) *siteBaseline {
-	if r.sites.before[site] == nil && !r.sites.noted[u.Name] {
-		r.sites.before[site] = &siteBaseline{relatives: namesOf(relatives)}
+func (ob *observer) baselineOf(site unit.Frontend, u record.Unit, relatives []record.Unit) *siteBaseline {
+	if ob.sites.before[site] == nil && !ob.sites.noted[u.Name] {
+		ob.sites.before[site] = &siteBaseline{relatives: namesOf(relatives)}
 	}
-	return r.sites.before[site]
+	return ob.sites.before[site]
 }
 
 // hasRolloutMove reports whether a unit is starting its new file on another machine.
 func hasRolloutMove(u record.Unit) bool { return u.Move != nil && awaitsMove(u, *u.Move) }
 
 // isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
-func (r *rollouts) isRestarting(u record.Unit) bool {
+func (ob *observer) isRestarting(u record.Unit) bool {
 	isDown := func(v record.Verdict) bool { return !trial.Works(v) }
-	return planned.Any(u, planned.Work.Interrupts) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
+	return planned.Any(u, planned.Work.Interrupts) && slices.ContainsFunc(ob.layout.Judge(u.Name, ob.cache.States(u.Name)), isDown)
 }
 
 // backendsOnTrial returns the backends of a site that have answered before. If units of the trial serve the
@@ -398,7 +398,7 @@ func backendsOnTrial(site record.Service, b *siteBaseline, units []trial.Unit) (
 }
 
 // askRoot takes the result of the open look at a backend, and starts the next one when it is due.
-func (r *rollouts) askRoot(t *siteTrial, b siteBackend) *rootSeries {
+func (ob *observer) askRoot(t *siteTrial, b siteBackend) *rootSeries {
 	root := t.roots[b]
 	if root == nil {
 		root = new(rootSeries)
@@ -413,12 +413,12 @@ func (r *rollouts) askRoot(t *siteTrial, b siteBackend) *rootSeries {
 		root.last = l.result
 		root.open = nil
 		if l.result.Fails() || l.result.IsLinkBad {
-			t.visitsFrom = r.now
+			t.visitsFrom = ob.now
 		}
 	}
-	if root.open == nil && r.isPast(root.Next()) {
-		inquiry, prober := r.inquiryOf(b), r.sites.visits
-		root.open = startLook(&r.sites, func(ctx context.Context) sitecheck.Testimony {
+	if root.open == nil && ob.isPast(root.Next()) {
+		inquiry, prober := ob.inquiryOf(b), ob.sites.visits
+		root.open = startLook(&ob.sites, func(ctx context.Context) sitecheck.Testimony {
 			if !b.addr.IsValid() {
 				return sitecheck.Testimony{Result: sitecheck.Result{Failure: "no instance works"}}
 			}
@@ -426,20 +426,20 @@ func (r *rollouts) askRoot(t *siteTrial, b siteBackend) *rootSeries {
 		})
 	}
 	if root.open != nil {
-		r.awaitLook(root.open.begin)
+		ob.awaitLook(root.open.begin)
 	}
 	return root
 }
 
 // inquiryOf chooses the machines that the leader asks if it gets no response from a backend.
-func (r *rollouts) inquiryOf(b siteBackend) sitecheck.Inquiry {
+func (ob *observer) inquiryOf(b siteBackend) sitecheck.Inquiry {
 	q := sitecheck.Inquiry{Probe: sitecheck.Probe{Site: b.site, Backend: b.addr, Limit: sitecheck.Timeout}}
-	if b.machine == r.sites.self {
+	if b.machine == ob.sites.self {
 		return q
 	}
 	q.Host = b.machine
-	for _, m := range r.cache.Machines() {
-		if m.ID != b.machine && m.ID != r.sites.self && len(q.Others) < otherWitnesses {
+	for _, m := range ob.cache.Machines() {
+		if m.ID != b.machine && m.ID != ob.sites.self && len(q.Others) < otherWitnesses {
 			q.Others = append(q.Others, m.ID)
 		}
 	}
@@ -447,7 +447,7 @@ func (r *rollouts) inquiryOf(b siteBackend) sitecheck.Inquiry {
 }
 
 // countVisits is like askRoot, for the visits of some sites. One look has them all.
-func (r *rollouts) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]bool) {
+func (ob *observer) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]bool) {
 	if len(rootSucceeds) == 0 {
 		return
 	}
@@ -465,27 +465,27 @@ func (r *rollouts) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]bool
 	if isDone {
 		t.counting = nil
 	}
-	if t.counting == nil && r.isPast(t.nextCount) {
-		window := min(r.now.Sub(t.visitsFrom), visitsWindow)
-		source := r.sites.visits
-		t.counting = startLook(&r.sites, func(ctx context.Context) map[string]sitecheck.Visits { return source.Visits(ctx, window) })
+	if t.counting == nil && ob.isPast(t.nextCount) {
+		window := min(ob.now.Sub(t.visitsFrom), visitsWindow)
+		source := ob.sites.visits
+		t.counting = startLook(&ob.sites, func(ctx context.Context) map[string]sitecheck.Visits { return source.Visits(ctx, window) })
 		t.nextCount = time.Time{}
 	}
 	if t.counting != nil {
-		r.awaitLook(t.counting.begin)
+		ob.awaitLook(t.counting.begin)
 	}
 }
 
 // awaitLook requests an iteration for the result of a look. Most take a moment, and a few many seconds.
-func (r *rollouts) awaitLook(begin time.Time) {
+func (ob *observer) awaitLook(begin time.Time) {
 	pause := min(max(time.Since(begin)/2, 10*time.Millisecond), 250*time.Millisecond)
-	r.continueAt(time.Now().Add(pause))
+	ob.continueAt(time.Now().Add(pause))
 }
 
 // relatives returns a unit, and the others of its group and its application.
-func (r *rollouts) relatives(u record.Unit) (all []record.Unit) {
-	group := r.layout.Group(u.Name)
-	for _, other := range r.units {
+func (ob *observer) relatives(u record.Unit) (all []record.Unit) {
+	group := ob.layout.Group(u.Name)
+	for _, other := range ob.units {
 		isInApplication := u.Application != "" && other.Application == u.Application
 		if other.Name == u.Name || isInApplication || slices.Contains(group, other.Name) {
 			all = append(all, other)
@@ -495,12 +495,12 @@ func (r *rollouts) relatives(u record.Unit) (all []record.Unit) {
 }
 
 // sitesOf returns the sites that some units serve.
-func (r *rollouts) sitesOf(units []record.Unit) []record.Service {
+func (ob *observer) sitesOf(units []record.Unit) []record.Service {
 	units = slices.DeleteFunc(slices.Clone(units), func(u record.Unit) bool { return !hasSite(u) })
 	if len(units) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(r.cache.Services(), func(s record.Service) bool {
+	return slices.DeleteFunc(ob.cache.Services(), func(s record.Service) bool {
 		isTheirs := slices.ContainsFunc(units, func(u record.Unit) bool { return record.SiteOwner(u.Name) == s.Owner })
 		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == "" && !s.Stopped
 		return !isTheirs || !isProxied

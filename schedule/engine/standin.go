@@ -60,22 +60,22 @@ func (r *rollouts) hasRoomFor(next record.Unit) bool {
 }
 
 // tryStandIn is the phase "overlapping" of its move.
-func (r *rollouts) tryStandIn(m record.Move, w *phaseWatch) record.Move {
-	u, _ := r.cache.Unit(m.Units[0])
+func (mv *mover) tryStandIn(m record.Move, w *phaseWatch) record.Move {
+	u, _ := mv.cache.Unit(m.Units[0])
 	s, exists := standin.Of(u)
 	if !exists { // the cache is reading its file
 		return m
 	}
-	state := cmp.Or(r.states(s)[m.To], record.UnitState{Machine: m.To})
-	tried := r.onTrial(s, record.Judge(s, state, ""))
+	state := cmp.Or(mv.states(s)[m.To], record.UnitState{Machine: m.To})
+	tried := mv.onTrial(s, record.Judge(s, state, ""))
 	tried.Changed = true
-	tried.Tied = r.layout.Group(u.Name) != nil
+	tried.Tied = mv.layout.Group(u.Name) != nil
 	units := []trial.Unit{tried}
-	passed, failure := w.trial.Observe(r.now, units, r.continueAt)
+	passed, failure := w.trial.Observe(mv.now, units, mv.continueAt)
 	if failure != nil {
-		return fail(m, r.explainFailure(u, s, failure))
+		return fail(m, mv.explainFailure(u, s, failure))
 	}
-	switch passed, problem := r.observeSites(&w.sites, u, units, passed); {
+	switch passed, problem := mv.observeSites(&w.sites, u, units, passed); {
 	case problem != "":
 		return fail(m, problem)
 	case passed:
@@ -85,13 +85,13 @@ func (r *rollouts) tryStandIn(m record.Move, w *phaseWatch) record.Move {
 }
 
 // hasProvenStandIn reports whether the new file of a pending rollout has passed its trial beside the old one.
-func (r *rollouts) hasProvenStandIn(u record.Unit) bool {
+func (mv *mover) hasProvenStandIn(u record.Unit) bool {
 	s, exists := standin.Of(u)
-	return exists && standin.HasPassed(s) && s.Hash == u.Rollout.New && r.isServing(s)
+	return exists && standin.HasPassed(s) && s.Hash == u.Rollout.New && mv.isServing(s)
 }
 
 // needsStandIn reports whether a stand-in is on trial, or serves while planned work has its unit down.
-func (r *rollouts) needsStandIn(u record.Unit) bool {
+func (mv *mover) needsStandIn(u record.Unit) bool {
 	g := u.Stored.Guest
 	if g.Machine != u.Machine || u.DesiredState != record.Launched {
 		return false
@@ -101,14 +101,14 @@ func (r *rollouts) needsStandIn(u record.Unit) bool {
 	}
 	isItsRollout := u.RollingOut() && u.Rollout.New == g.Hash && u.Rollout.State != record.RolloutFailed
 	if isItsRollout {
-		return u.Rollout.State == record.RolloutUpdating || r.hasProvenStandIn(u)
+		return u.Rollout.State == record.RolloutUpdating || mv.hasProvenStandIn(u)
 	}
-	r.continueAt(r.now.Add(time.Second)) // the excuse ends by time
-	_, isExcused := planned.Excusing(u, r.now)
-	state := r.states(u)[u.Machine]
+	mv.continueAt(mv.now.Add(time.Second)) // the excuse ends by time
+	_, isExcused := planned.Excusing(u, mv.now)
+	state := mv.states(u)[u.Machine]
 	isBack := state.Run.Serving == stored.ServingReady && state.State.Hash == u.Hash && u.Hash != g.Hash
 	hasSucceeded := u.Rollout != nil && u.Rollout.State == record.RolloutComplete && state.Run.Serving == stored.ServingReady
-	serves := slices.ContainsFunc(r.cache.States(twin.StandIn(u.Name)), func(s record.UnitState) bool { return s.Run.Serving != "" })
+	serves := slices.ContainsFunc(mv.cache.States(twin.StandIn(u.Name)), func(s record.UnitState) bool { return s.Run.Serving != "" })
 	return serves && !isBack && !hasSucceeded && (isExcused || u.RollingOut())
 }
 

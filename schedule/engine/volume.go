@@ -17,15 +17,15 @@ import (
 
 // admitVolumes is admit for a move with volumes. Only one runs at a time, so no two share a volume, or
 // count on the same free space. The move of a group waits only for those of the same group.
-func (r *rollouts) admitVolumes(m record.Move) record.Move {
-	if slices.ContainsFunc(r.moves, func(o record.Move) bool {
+func (mv *mover) admitVolumes(m record.Move) record.Move {
+	if slices.ContainsFunc(mv.moves, func(o record.Move) bool {
 		return changesData(o, m.Group.ID) && o.Phase != record.MoveRequested
 	}) {
 		return m
 	}
 	placed := m
 	placed.Units = nil
-	for _, u := range r.unitsOf(m) {
+	for _, u := range mv.unitsOf(m) {
 		if placed.Units = append(placed.Units, u.Name); u.Move != nil {
 			return m
 		}
@@ -33,7 +33,7 @@ func (r *rollouts) admitVolumes(m record.Move) record.Move {
 	if m.Group.ID != "" {
 		m.Group.Epoch = epoch.Name()
 	}
-	to, ports := r.relocate(placed, r.layout, func(id string) bool { return id == m.To })
+	to, ports := mv.relocate(placed, mv.layout, func(id string) bool { return id == m.To })
 	if m.Ports = ports; to != "" || placed.Units == nil || m.From == m.To {
 		return enter(m, record.MovePending, "")
 	}
@@ -41,7 +41,7 @@ func (r *rollouts) admitVolumes(m record.Move) record.Move {
 	if m.Cause == record.MoveDrain { // see admit
 		end = record.MoveFailed
 	}
-	return enter(m, end, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
+	return enter(m, end, mv.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
 }
 
 // changesData reports whether an unfinished move changes the data of a group, or data outside the pool if the ID is empty.
@@ -51,12 +51,12 @@ func changesData(m record.Move, group string) bool {
 }
 
 // whyKeepVolumes returns why the data of a move must stay where it is, or "".
-func (r *rollouts) whyKeepVolumes(m record.Move) string {
+func (mv *mover) whyKeepVolumes(m record.Move) string {
 	if kind := procedure.KindOf(m); kind == procedure.Extract || kind == procedure.WayBack {
 		return ""
 	}
-	g := r.layout.Groups.Of(m.Volumes[0].Name, m.From)
-	now, err := r.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
+	g := mv.layout.Groups.Of(m.Volumes[0].Name, m.From)
+	now, err := mv.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
 	if g.ID == "" {
 		g = record.VolumeGroup{Machine: m.From, Volumes: m.Volumes[:1]}
 	}
@@ -64,9 +64,9 @@ func (r *rollouts) whyKeepVolumes(m record.Move) string {
 		g.Fault = cmp.Or(g.Fault, "the machine keeps getting lost")
 	}
 	if m.Group.Source != nil {
-		now, err = r.layout.GatherReplaced(m.From, *m.Group.Source)
+		now, err = mv.layout.GatherReplaced(m.From, *m.Group.Source)
 	} else if m.IsRecovery() {
-		now, err = r.layout.PlanGroupMove(g, m.Cause, m.To)
+		now, err = mv.layout.PlanGroupMove(g, m.Cause, m.To)
 	}
 	switch {
 	case m.Group.ID != "" && g.ID != m.Group.ID, err == nil && now.Group.ID != m.Group.ID:
@@ -76,7 +76,7 @@ func (r *rollouts) whyKeepVolumes(m record.Move) string {
 	case m.Group.Automatic && (g.Failover == 0 || !g.Holder(m.To).IsCurrent()):
 		return "the copy is no longer fit for an automatic fail-over"
 	}
-	if r.layout.AwaitsTies(m.Units) {
+	if mv.layout.AwaitsTies(m.Units) {
 		return ""
 	}
 	for _, name := range now.Units {
@@ -89,7 +89,7 @@ func (r *rollouts) whyKeepVolumes(m record.Move) string {
 			return "the units have got the new volume " + v.Name
 		}
 	}
-	for _, u := range r.unitsOf(m) {
+	for _, u := range mv.unitsOf(m) {
 		if !slices.Contains(now.Units, u.Name) {
 			return u.Name + " has left the users of the data"
 		}
@@ -98,13 +98,13 @@ func (r *rollouts) whyKeepVolumes(m record.Move) string {
 }
 
 // awaitCopy ends the phase "copying".
-func (r *rollouts) awaitCopy(m record.Move, w *phaseWatch) record.Move {
-	switch reason := r.whyCancel(m); {
+func (mv *mover) awaitCopy(m record.Move, w *phaseWatch) record.Move {
+	switch reason := mv.whyCancel(m); {
 	case reason != "" || m.Message != "":
 		return fail(m, reason)
 	case m.Done:
 		return succeed(m)
-	case r.isPast(w.begin.Add(taskLimit)):
+	case mv.isPast(w.begin.Add(taskLimit)):
 		return fail(m, fmt.Sprintf("the transfer has made no progress for %v", taskLimit))
 	}
 	return m
@@ -112,24 +112,24 @@ func (r *rollouts) awaitCopy(m record.Move, w *phaseWatch) record.Move {
 
 // startOnCopy is confirm for a starting move with volumes. The records change before the placements, and
 // before the move can end.
-func (r *rollouts) startOnCopy(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
+func (mv *mover) startOnCopy(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	if !w.switched {
-		if err := r.reg.SwitchVolumes(ctx, m); err != nil {
+		if err := mv.reg.SwitchVolumes(ctx, m); err != nil {
 			return m, err
 		}
 		w.switched = true
-		r.history.recordRecovery(m)
+		mv.history.recordRecovery(m)
 	}
 	kind := procedure.KindOf(m)
-	m, err := r.confirm(ctx, m, w)
+	m, err := mv.confirm(ctx, m, w)
 	switch {
 	case m.Phase != record.MoveFailed || kind == procedure.WayBack:
 	case m.IsRecovery():
 		m.Message = "the data from " + m.Group.Time.Format(time.DateTime) + " UTC is back, but " + m.Message
-	case kind == procedure.CopyPool && r.isUp(m.From) && r.isUp(m.To):
+	case kind == procedure.CopyPool && mv.isUp(m.From) && mv.isUp(m.To):
 		m = beginWayBack(m)
 	default:
-		m.Message += procedure.DataStays + fmt.Sprintf(" To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, r.layout.MachineName(m.From))
+		m.Message += procedure.DataStays + fmt.Sprintf(" To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, mv.layout.MachineName(m.From))
 	}
 	return m, err
 }
