@@ -420,10 +420,10 @@ func TestAfterABootNoStateFromBeforeItCountsAsCurrent(t *testing.T) {
 		e.ok(<-e.ended)
 
 		e.runner = newFaultyRunner()
-		e.ok(e.reg.Hold(e.Context(), []string{"a.service"})) // stands for a slow check before the load
+		e.ok(e.reg.BeginBatch(e.Context(), []string{"a.service"})) // stands for a slow check before the load
 		e.startAgent()
 		e.want("booted", "")
-		e.ok(e.reg.Release(e.Context(), []string{"a.service"}))
+		e.ok(e.reg.EndBatch(e.Context(), []string{"a.service"}))
 		e.want("loaded", "a.service active launched")
 	})
 }

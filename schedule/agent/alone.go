@@ -194,7 +194,7 @@ func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Tim
 			delete(r.returning, name)
 			continue
 		}
-		u.Stored.Held = true
+		u.Stored.InBatch = true
 		r.desired[name], recheck = desire(u, r.machine.ID), time.After(time.Second)
 	}
 	return recheck

@@ -39,7 +39,7 @@ func TestABarrierHoldsAUnitAndItsTimerUntilItEnds(t *testing.T) {
 		for name, want := range map[string]string{"held.service": "it is risky", "job.timer": "job.service: it is risky"} {
 			states, err := e.reg.States(e.Context(), name)
 			e.ok(err)
-			if s := states[0]; s.State.Error != want || s.Run.Hold != "unit-unconfined" || s.Run.Heals > 0 {
+			if s := states[0]; s.State.Error != want || s.Run.BlockedBy != "unit-unconfined" || s.Run.Heals > 0 {
 				e.Errorf("%s: got %+v, want %q and no healing", name, s, want)
 			}
 		}

@@ -100,11 +100,11 @@ func TestTheStateHasTheCodeAndTheFieldsOfEarlierVersions(t *testing.T) {
 	c.images.isAwaited = true
 	want("", stored.Run{})
 	c.pool.isCopying = true
-	want("not-found", stored.Run{Hold: "unit-copying", Copying: true})
+	want("not-found", stored.Run{BlockedBy: "unit-copying", Copying: true})
 	c.noLease = errNoQuorum
-	want("not-found", stored.Run{Hold: "unit-no-lease", NoLease: errNoQuorum.Error()})
+	want("not-found", stored.Run{BlockedBy: "unit-no-lease", NoLease: errNoQuorum.Error()})
 	c.data.fault = missingRows()
-	want("error", stored.Run{Hold: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
+	want("error", stored.Run{BlockedBy: "data-missing", NoLease: errNoQuorum.Error(), Data: missingRows()})
 	c.state = unit.State{Name: "a.service", Load: "loaded", Active: "active"}
 	want("loaded", stored.Run{Data: missingRows()})
 }

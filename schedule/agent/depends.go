@@ -67,7 +67,7 @@ func (r *reconciler) delayStarts(ctx context.Context, records map[string]unitRep
 
 // waiting returns the record of a unit whose start is delayed.
 func (rec unitReport) waiting(o depends.Obstacle) unitReport {
-	rec.run.Hold = code.UnitWaits
+	rec.run.BlockedBy = code.UnitWaits
 	rec.state.Error = o.String()
 	rec.state.Result = "success"
 	if o.IsFault() {

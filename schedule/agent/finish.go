@@ -76,7 +76,7 @@ func (p *previousFiles) substitute(units []record.Unit, machine string) []record
 		u.Profile = f.Profile
 		u.Ports = f.Ports
 		u.DesiredState = f.DesiredState
-		u.Stored.Held = false // it gets no task anyway, and its run must be recorded
+		u.Stored.InBatch = false // it gets no task anyway, and its run must be recorded
 		units[i] = u
 	}
 	return units

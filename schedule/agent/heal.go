@@ -44,10 +44,10 @@ func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
 // It returns Run.Heals. Rollouts and moves judge their units themselves.
 func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) int {
 	h, now := r.history(u.Name), time.Now()
-	isHeld := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
+	isBlocked := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
 	isFirstRun := u.Profile.Oneshot && !hasSucceeded(u)
 	isExempt := u.Options.NoHeal || u.Profile.Job || isFirstRun
-	if !r.heals || isExempt || u.DesiredState != record.Launched || isHeld {
+	if !r.heals || isExempt || u.DesiredState != record.Launched || isBlocked {
 		h.illness = illness{}
 		return 0
 	}

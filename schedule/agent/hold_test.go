@@ -82,7 +82,7 @@ func (e *env) wantHold(want record.FindingCode) record.UnitState {
 	time.Sleep(2 * ttl)
 	states, err := e.reg.States(e.Context(), "a.container")
 	e.ok(err)
-	if len(states) != 1 || states[0].Run.Hold != string(want) {
+	if len(states) != 1 || states[0].Run.BlockedBy != string(want) {
 		e.Fatalf("got %+v, want the hold %q", states, want)
 	}
 	if runs := len(e.runner.Running()) > 0; runs != (want == "") {

@@ -91,7 +91,7 @@ func (js *jobs) update(ctx context.Context, desired map[string]desiredUnit, actu
 		return nil
 	}
 	for name, u := range desired {
-		if (u.Profile.Job || js.stampFile(u) != "") && !u.Global() && !u.Stored.Held && actual[name].Hash == u.Hash {
+		if (u.Profile.Job || js.stampFile(u) != "") && !u.Global() && !u.Stored.InBatch && actual[name].Hash == u.Hash {
 			js.job(u)
 		}
 		if u.paused && hasEndings(u) { // an undo changes its file while it is unloaded

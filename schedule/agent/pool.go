@@ -140,7 +140,7 @@ func (p *pooling) isRecorded(name string) bool {
 // isDisturbed reports whether a unit mounts a volume that is misplaced, or on its way.
 func (p *pooling) isDisturbed(u desiredUnit, desired map[string]desiredUnit) bool {
 	for name, want := range p.wishes {
-		if !p.touches(u, want.Volumes) || desired[name].Stored.Held {
+		if !p.touches(u, want.Volumes) || desired[name].Stored.InBatch {
 			continue
 		}
 		a := p.byUnit[name]
@@ -240,7 +240,7 @@ func (r *reconciler) mayArrange(want record.VolumeGroup, actual map[string]unit.
 			return false
 		}
 	}
-	return !slices.ContainsFunc(want.Units, func(name string) bool { return r.desired[name].Stored.Held })
+	return !slices.ContainsFunc(want.Units, func(name string) bool { return r.desired[name].Stored.InBatch })
 }
 
 // poolFacts says how far the volumes of a unit are from its wish.

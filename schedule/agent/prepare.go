@@ -114,7 +114,7 @@ func (rec unitReport) show(u desiredUnit, run stored.Run, all decisions, last re
 		rec.state = unit.State{Name: u.Name, Hash: u.stored, Load: "not-found", Active: "inactive", Sub: "dead"}
 	}
 	if !rec.state.IsActive() {
-		rec.run.Hold = string(shown.finding.Code)
+		rec.run.BlockedBy = string(shown.finding.Code)
 	}
 
 	hasItsFile := isLoaded && rec.state.Hash == u.stored && rec.state.Load != "error"
@@ -127,14 +127,14 @@ func (rec unitReport) show(u desiredUnit, run stored.Run, all decisions, last re
 		rec.state.Result = string(record.CauseRefused)
 		rec.state.Error = last.finding.Text
 		rec.state.Since = last.since
-		if rec.run.Hold == "" {
-			rec.run.Hold = string(last.finding.Code)
+		if rec.run.BlockedBy == "" {
+			rec.run.BlockedBy = string(last.finding.Code)
 		}
 	}
 	if shown.finding.Problem {
 		rec.state.Load = "error"
 		rec.state.Error = shown.finding.Text
-		rec.run.Hold = string(shown.finding.Code)
+		rec.run.BlockedBy = string(shown.finding.Code)
 	}
 
 	// Earlier versions know only these fields.
@@ -162,7 +162,7 @@ func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit, s
 			return r.failure(op, u.Name, err)
 		}
 		if d.holds() {
-			r.logHold(c, d)
+			r.logBlock(c, d)
 			return d
 		}
 	}
@@ -217,8 +217,8 @@ func (r *reconciler) provide(ctx context.Context, c *candidate) error {
 	return nil
 }
 
-// logHold warns of each failed attempt, and logs the begin of each wait.
-func (r *reconciler) logHold(c *candidate, d decision) {
+// logBlock warns of each failed attempt, and logs the begin of each wait.
+func (r *reconciler) logBlock(c *candidate, d decision) {
 	log := r.log.With("task", c.op.String(), "unit", c.unit.Name)
 	switch {
 	case d.finding.Problem || c.storeErr != nil:

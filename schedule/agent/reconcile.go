@@ -422,8 +422,8 @@ func (r *reconciler) recordOf(ctx context.Context, s unit.State) unitReport {
 	// launching machine per unit.
 	u, desired := r.desired[s.Name]
 	// A unit that leaves stays launched until it has stopped: the next machine waits for that.
-	isGuest := u.Stored.Guest != nil && u.Machine != r.machine.ID || twin.IsStandIn(s.Name)
-	launched := !isGuest && (desired && !u.Global() && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown())
+	isSecondRun := u.Stored.SecondRun != nil && u.Machine != r.machine.ID || twin.IsStandIn(s.Name)
+	launched := !isSecondRun && (desired && !u.Global() && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown())
 	check := r.health.result(u.Unit, s)
 	run := stored.Run{Known: true}
 	if desired && s.Hash == u.Hash {
@@ -432,7 +432,7 @@ func (r *reconciler) recordOf(ctx context.Context, s unit.State) unitReport {
 		run.Hung = run.Hung || check.isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(check.begin.Add(u.StartLimit()))
 		run.Stall = r.findStall(ctx, u, s, run)
 		run = r.withEnding(u, s, run)
-		launched = launched || run.Done && !u.Global() && !isGuest
+		launched = launched || run.Done && !u.Global() && !isSecondRun
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
 			s.Error = "it depends on " + lacks + ", which is not active"
 		}
@@ -503,7 +503,7 @@ func (r *reconciler) isDue(t task, s unit.State, now time.Time) bool {
 	u := r.desired[t.unit]
 	_, isUnloading := r.unloading[t.unit]
 	switch {
-	case isUnloading, u.Stored.Held, r.retries[t.unit].at.After(now):
+	case isUnloading, u.Stored.InBatch, r.retries[t.unit].at.After(now):
 		return false
 	case t.op == unload, t.op == stop:
 		return true

@@ -247,7 +247,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("summary"):                  {"GET": {s.getSummary, RoleRead}},
 		path("moves"):                    {"GET": {s.listMoves, RoleRead}, "POST": {s.requestMoves, RoleOperate}},
 		path("events"):                   {"GET": {s.listEvents, RoleRead}},
-		path("hold"):                     {"PUT": {s.changeHold, RoleOperate}, "DELETE": {s.changeHold, RoleOperate}},
+		path("hold"):                     {"PUT": {s.changeBatch, RoleOperate}, "DELETE": {s.changeBatch, RoleOperate}},
 		path(releasesPath):               {"GET": {s.listReleases, RoleRead}, "POST": {s.commitRelease, RoleAdmin}},
 		path("rollbacks"):                {"POST": {s.rollBack, RoleOperate}},
 		path("rollouts"):                 {"GET": {s.listRollouts, RoleRead}},

@@ -26,13 +26,13 @@ func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name strin
 	return sendResult(w, http.StatusAccepted, err)
 }
 
-// hold is the body of PUT and DELETE /hold.
-type hold struct {
+// batch is the body of PUT and DELETE /hold.
+type batch struct {
 	Units []string `json:"units"`
 }
 
-// holdRenewal is a third of the time after which a hold ends by itself.
-const holdRenewal = 10 * time.Second
+// batchRenewal is a third of the time after which a batch ends by itself.
+const batchRenewal = 10 * time.Second
 
 // Together calls a function. The changes that it makes to these units take effect at the same time, when it returns.
 // With fleet 1.0 they take effect one by one.
@@ -44,9 +44,9 @@ func (c *Client) Together(ctx context.Context, names []string, change func() err
 	defer func() {
 		releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		_ = c.do(releasing, http.MethodDelete, "hold", nil, hold{names}, nil) // the hold also ends by itself
+		_ = c.do(releasing, http.MethodDelete, "hold", nil, batch{names}, nil) // the batch also ends by itself
 	}()
-	if err := ignoreUnknownRoute(c.do(ctx, http.MethodPut, "hold", nil, hold{names}, nil)); err != nil {
+	if err := ignoreUnknownRoute(c.do(ctx, http.MethodPut, "hold", nil, batch{names}, nil)); err != nil {
 		return err
 	}
 	var renewals sync.WaitGroup
@@ -54,22 +54,22 @@ func (c *Client) Together(ctx context.Context, names []string, change func() err
 	changing, done := context.WithCancel(ctx)
 	defer done()
 	renewals.Go(func() {
-		for wait.Sleep(changing, holdRenewal) == nil {
-			_ = c.do(ctx, http.MethodPut, "hold", nil, hold{names}, nil) // the next one is still in time
+		for wait.Sleep(changing, batchRenewal) == nil {
+			_ = c.do(ctx, http.MethodPut, "hold", nil, batch{names}, nil) // the next one is still in time
 		}
 	})
 	return change()
 }
 
-func (s *Server) changeHold(w http.ResponseWriter, r *http.Request, _ string) error {
-	var body hold
+func (s *Server) changeBatch(w http.ResponseWriter, r *http.Request, _ string) error {
+	var body batch
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
 	if r.Method == http.MethodPut {
-		return sendResult(w, http.StatusNoContent, s.reg.Hold(r.Context(), body.Units))
+		return sendResult(w, http.StatusNoContent, s.reg.BeginBatch(r.Context(), body.Units))
 	}
-	return sendResult(w, http.StatusNoContent, s.reg.Release(r.Context(), body.Units))
+	return sendResult(w, http.StatusNoContent, s.reg.EndBatch(r.Context(), body.Units))
 }
 
 func ignoreUnknownRoute(err error) error {

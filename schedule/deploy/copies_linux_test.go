@@ -317,7 +317,7 @@ func TestAFailoverPlacesItsUnitsTogether(t *testing.T) {
 		for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 			o, err := p.reg.Overview(p.Context())
 			p.ok(err)
-			if job, timer := o.Units[1], o.Units[2]; !timer.Stored.Held && timer.Machine != job.Machine {
+			if job, timer := o.Units[1], o.Units[2]; !timer.Stored.InBatch && timer.Machine != job.Machine {
 				p.Fatalf("%s is on %q, and %s on %q", timer.Name, timer.Machine, job.Name, job.Machine)
 			}
 		}

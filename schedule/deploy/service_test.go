@@ -197,7 +197,7 @@ func TestAMoveThatStartsFirstSurvivesEachLoss(t *testing.T) {
 				u, err := w.reg.Unit(w.Context(), "web@1.service")
 				w.ok(err)
 				w.want(w.where(u.Name), u.Machine)
-				w.want(fmt.Sprint(u.Stored.Guest, u.RollingOut()), "<nil> false")
+				w.want(fmt.Sprint(u.Stored.SecondRun, u.RollingOut()), "<nil> false")
 				if lose != "to" {
 					w.want(u.Hash, f.Hash().String())
 				}

@@ -79,7 +79,7 @@ func (c *chronicle) tend(ctx context.Context, cache *recordstore.Cache, checked 
 		h := cache.History(application)
 		present := h.Present()
 		isBusy := func(u record.Unit) bool {
-			return u.RollingOut() || u.Stored.Held || u.Move != nil && u.Move.Group.Undo != nil
+			return u.RollingOut() || u.Stored.InBatch || u.Move != nil && u.Move.Group.Undo != nil
 		}
 		mayDiffer := release.ContentOf(units).Files() != present.Files || release.SecretsOf(units...) != nil && checked[application] != present.Number
 		if mayDiffer && !present.IsUnderWay() && !slices.ContainsFunc(units, isBusy) {

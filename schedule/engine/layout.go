@@ -12,7 +12,7 @@ import (
 
 // hasLinks reports whether a unit can have ties or data.
 func hasLinks(u record.Unit) bool {
-	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Stored.Supplies) > 0 || u.Stored.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
+	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Stored.Supplies) > 0 || u.Stored.InBatch || u.RollingOut() || u.Move != nil || u.Moved != nil
 }
 
 // arrange gives the scheduler the rules that follow from ties and data. A change of one unit can change
@@ -98,9 +98,9 @@ func (l *leader) carryOut(ctx context.Context, steps []schedule.Step) bool {
 	}
 	err := l.recordVolumes(ctx, steps)
 	if err == nil && len(tied) > 1 {
-		err = l.reg.Hold(ctx, tied)
+		err = l.reg.BeginBatch(ctx, tied)
 		defer func() {
-			if err := l.reg.Release(context.WithoutCancel(ctx), tied); err != nil {
+			if err := l.reg.EndBatch(context.WithoutCancel(ctx), tied); err != nil {
 				l.log.Warn("hold cannot be released, it will expire", "err", err)
 			}
 		}()

@@ -52,7 +52,7 @@ type phaseWatch struct {
 // advance takes the next step of each move. It reports whether there are unfinished ones.
 func (mv *mover) advance(ctx context.Context) (unfinished bool) {
 	mv.moves = mv.cache.Moves()
-	unfinished = mv.removeGuests(ctx)
+	unfinished = mv.removeSecondRuns(ctx)
 	for i, m := range mv.moves {
 		if m.Finished() {
 			delete(mv.watches, procedure.MoveKey(m))
@@ -150,8 +150,8 @@ func (mv *mover) nextPhase(ctx context.Context, m record.Move, w *phaseWatch) (r
 		}
 		return mv.awaitTask(m, w), nil
 	}
-	guestsHaveClients := m.Phase == record.MoveStopping && m.StartFirst && mv.isUp(m.To)
-	if !guestsHaveClients {
+	secondRunsHaveClients := m.Phase == record.MoveStopping && m.StartFirst && mv.isUp(m.To)
+	if !secondRunsHaveClients {
 		if reason := mv.whyCancel(m); reason != "" {
 			if !mv.reg.CanMove(mv.cache.Machines()) {
 				m.Rounds++
@@ -321,7 +321,7 @@ func (mv *mover) mayBegin(m record.Move) bool {
 func (mv *mover) isGroupBusy(u record.Unit) bool {
 	return slices.ContainsFunc(append(mv.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := mv.cache.Unit(name)
-		return other.Stored.Held || planned.Any(other, planned.Work.Occupies)
+		return other.Stored.InBatch || planned.Any(other, planned.Work.Occupies)
 	})
 }
 
@@ -399,17 +399,17 @@ func (mv *mover) confirm(ctx context.Context, m record.Move, w *phaseWatch) (rec
 func (mv *mover) place(ctx context.Context, m record.Move) (wrote bool, err error) {
 	away := slices.DeleteFunc(mv.unitsOf(m), func(u record.Unit) bool { return u.Global() || u.Machine == m.Site() })
 	if len(away) > 1 {
-		if err := mv.reg.Hold(ctx, m.Units); err != nil {
+		if err := mv.reg.BeginBatch(ctx, m.Units); err != nil {
 			return false, err
 		}
-		defer func() { err = errors.Join(err, mv.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
+		defer func() { err = errors.Join(err, mv.reg.EndBatch(context.WithoutCancel(ctx), m.Units)) }()
 	}
 	cause := schedule.Code(m.Cause)
 	if m.Cause == record.MoveDrain {
 		cause = schedule.CodeDraining
 	}
 	for _, u := range away {
-		if g := u.Stored.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == record.MoveRollout && u.Name == m.Units[0] {
+		if g := u.Stored.SecondRun; err == nil && g != nil && g.Machine == m.Site() && m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			err = mv.reg.SwapFile(ctx, u.Name, u.Hash, g.Hash)
 		}
 		if ports := m.Ports[u.Name]; err == nil && ports != nil && m.Site() == m.To { // From keeps its ports for the way back
@@ -432,13 +432,13 @@ func (mv *mover) place(ctx context.Context, m record.Move) (wrote bool, err erro
 func (mv *mover) observeMove(m record.Move, machine string, w *phaseWatch) (passed bool, problem string) {
 	var units []trial.Unit
 	for _, u := range mv.unitsOf(record.Move{Units: m.Keeps}) {
-		isGuest := u.Stored.Guest.IsOn(machine) && u.Machine != machine
-		if isGuest {
-			u = mv.asGuest(u)
+		isSecondRun := u.Stored.SecondRun.IsOn(machine) && u.Machine != machine
+		if isSecondRun {
+			u = mv.asSecondRun(u)
 		}
 		t := mv.onTrial(u, mv.verdictOn(u.Name, machine))
 		t.Options.HealthGrace = trial.GraceIn(&m, u)
-		if t.Changed = isGuest && m.Cause == record.MoveRollout && u.Name == m.Units[0] && u.Profile.Compose.IsSet(); t.Changed {
+		if t.Changed = isSecondRun && m.Cause == record.MoveRollout && u.Name == m.Units[0] && u.Profile.Compose.IsSet(); t.Changed {
 			units = slices.Insert(units, 0, t) // its first start may take long
 		} else {
 			units = append(units, t)

@@ -40,7 +40,7 @@ func (ob *observer) verdict(name string) record.Verdict {
 // not load a file that a rollout is about to replace: that file may get no recovery point any more.
 func (r *rollouts) isGathered(u record.Unit) bool {
 	group := r.layout.Group(u.Name)
-	return !u.Stored.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
+	return !u.Stored.InBatch && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		_, isLoaded := r.states(other)[other.Machine]
 		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)

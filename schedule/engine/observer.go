@@ -89,7 +89,7 @@ func (ob *observer) unitsOf(m record.Move) (all []record.Unit) {
 // verdictOn judges a unit on one machine.
 func (ob *observer) verdictOn(name, machine string) record.Verdict {
 	if u, _ := ob.cache.Unit(name); u.Machine != machine && u.RunsOn(machine) {
-		return ob.judgeGuest(u)
+		return ob.judgeSecondRun(u)
 	}
 	for _, v := range ob.layout.Judge(name, ob.cache.States(name)) {
 		if v.Machine == machine {

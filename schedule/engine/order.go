@@ -48,7 +48,7 @@ func (r *rollouts) chooseOrder(ctx context.Context, u, f record.Unit, awaited de
 	way := order{move: &elsewhere}
 	if !prefersElsewhere {
 		switch whyNot := r.whyNoStandIn(u, next); {
-		case whyNot == "" && u.Stored.Guest != nil && u.Stored.Guest.Hash == next.Hash: // its move has just ended
+		case whyNot == "" && u.Stored.SecondRun != nil && u.Stored.SecondRun.Hash == next.Hash: // its move has just ended
 			return order{waits: true, message: u.Rollout.Message}, nil
 		case whyNot == "" && len(r.cache.States(twin.StandIn(u.Name))) > 0:
 			return order{waits: true, message: "waits for the last requests of the update before"}, nil

@@ -26,24 +26,24 @@ func (mv *mover) startsFirst(m record.Move) bool {
 
 func (ob *observer) isServing(u record.Unit) bool { return ob.states(u)[u.Machine].Run.Serving != "" }
 
-// overlap runs the units as guests on To, until they have passed their trial.
+// overlap runs the units as second runs on To, until they have passed their trial.
 func (mv *mover) overlap(ctx context.Context, m record.Move, w *phaseWatch) (record.Move, error) {
 	units := mv.unitsOf(m)
-	hasGuests := !slices.ContainsFunc(units, func(u record.Unit) bool { return !isGuestOf(m, u) })
-	if !mv.isUp(m.From) && mv.isUp(m.To) && hasGuests { // the guests are all that is left
+	hasSecondRuns := !slices.ContainsFunc(units, func(u record.Unit) bool { return !isSecondRunOf(m, u) })
+	if !mv.isUp(m.From) && mv.isUp(m.To) && hasSecondRuns { // the second runs are all that is left
 		return enter(m, record.MoveStarting, ""), nil
 	}
 	if reason := mv.whyCancel(m); reason != "" {
 		return enter(m, record.MoveCancelled, reason), nil
 	}
-	if !hasGuests {
-		return m, mv.addGuests(ctx, m)
+	if !hasSecondRuns {
+		return m, mv.addSecondRuns(ctx, m)
 	}
 	if procedure.KindOf(m) == procedure.StandIn {
 		return mv.tryStandIn(m, w), nil
 	}
-	for _, u := range units { // asGuest needs the files
-		if _, err := mv.file(ctx, u.Name, u.Stored.Guest.Hash); err != nil {
+	for _, u := range units { // asSecondRun needs the files
+		if _, err := mv.file(ctx, u.Name, u.Stored.SecondRun.Hash); err != nil {
 			return m, err
 		}
 	}
@@ -56,22 +56,22 @@ func (mv *mover) overlap(ctx context.Context, m record.Move, w *phaseWatch) (rec
 	return m, nil
 }
 
-// isGuestOf reports whether a unit has the guest that a move needs. The stand-in of an earlier rollout has another file.
-func isGuestOf(m record.Move, u record.Unit) bool {
-	g := u.Stored.Guest
+// isSecondRunOf reports whether a unit has the second run that a move needs. The stand-in of an earlier rollout has another file.
+func isSecondRunOf(m record.Move, u record.Unit) bool {
+	g := u.Stored.SecondRun
 	return g != nil && g.Machine == m.To && (!g.IsBeside || g.Hash.String() == m.Hash)
 }
 
-// addGuests gives To the group as a whole.
-func (mv *mover) addGuests(ctx context.Context, m record.Move) (err error) {
+// addSecondRuns gives To the group as a whole.
+func (mv *mover) addSecondRuns(ctx context.Context, m record.Move) (err error) {
 	if len(m.Units) > 1 {
-		if err := mv.reg.Hold(ctx, m.Units); err != nil {
+		if err := mv.reg.BeginBatch(ctx, m.Units); err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, mv.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
+		defer func() { err = errors.Join(err, mv.reg.EndBatch(context.WithoutCancel(ctx), m.Units)) }()
 	}
 	for _, u := range mv.unitsOf(m) {
-		g := stored.Guest{Machine: m.To, Hash: u.Hash, IsBeside: m.To == m.From}
+		g := stored.SecondRun{Machine: m.To, Hash: u.Hash, IsBeside: m.To == m.From}
 		if m.Cause == record.MoveRollout && u.Name == m.Units[0] {
 			if g.Hash, err = unit.ParseHash(m.Hash); err != nil {
 				return err
@@ -82,24 +82,24 @@ func (mv *mover) addGuests(ctx context.Context, m record.Move) (err error) {
 				return err
 			}
 		}
-		if err := mv.reg.SetGuest(ctx, u.Name, g); err != nil {
+		if err := mv.reg.SetSecondRun(ctx, u.Name, g); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// removeGuests removes the guests that no move needs. It reports whether it must look again.
-func (mv *mover) removeGuests(ctx context.Context) (unfinished bool) {
+// removeSecondRuns removes the second runs that no move needs. It reports whether it must look again.
+func (mv *mover) removeSecondRuns(ctx context.Context) (unfinished bool) {
 	for _, u := range mv.units {
-		if g, m := u.Stored.Guest, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
+		if g, m := u.Stored.SecondRun, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
 			continue
 		}
-		if u.Stored.Guest.IsBeside && mv.needsStandIn(u) {
+		if u.Stored.SecondRun.IsBeside && mv.needsStandIn(u) {
 			unfinished = true
 			continue
 		}
-		if err := mv.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
+		if err := mv.reg.ClearSecondRun(ctx, u.Name); err != nil && ctx.Err() == nil {
 			mv.log.Warn("second run of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
 			mv.continueAt(time.Now().Add(mv.interval))
 			unfinished = true
@@ -108,17 +108,17 @@ func (mv *mover) removeGuests(ctx context.Context) (unfinished bool) {
 	return unfinished
 }
 
-// asGuest returns a unit with the file of its guest.
-func (ob *observer) asGuest(u record.Unit) record.Unit {
-	if f, ok := ob.files[fileOfUnit{u.Name, u.Stored.Guest.Hash}]; ok {
+// asSecondRun returns a unit with the file of its second run.
+func (ob *observer) asSecondRun(u record.Unit) record.Unit {
+	if f, ok := ob.files[fileOfUnit{u.Name, u.Stored.SecondRun.Hash}]; ok {
 		u.File, u.Hash, u.Options, u.Profile = f.File, f.Hash, f.Options, f.Profile
 	}
 	return u
 }
 
-func (ob *observer) judgeGuest(u record.Unit) record.Verdict {
-	state := cmp.Or(ob.states(u)[u.Stored.Guest.Machine], record.UnitState{Machine: u.Stored.Guest.Machine})
-	return record.Judge(ob.asGuest(u), state, "")
+func (ob *observer) judgeSecondRun(u record.Unit) record.Verdict {
+	state := cmp.Or(ob.states(u)[u.Stored.SecondRun.Machine], record.UnitState{Machine: u.Stored.SecondRun.Machine})
+	return record.Judge(ob.asSecondRun(u), state, "")
 }
 
 // isLastInstance reports whether clients would lack an instance while a unit restarts in place.
@@ -175,7 +175,7 @@ func (r *rollouts) failRollout(ctx context.Context, m, next record.Move) error {
 	if !awaitsMove(u, m) {
 		return nil
 	}
-	if u.Stored.Guest.IsOn(m.To) && r.judgeGuest(u).Kind == record.Unhealthy { // the page shows a rollout's message only after a login
+	if u.Stored.SecondRun.IsOn(m.To) && r.judgeSecondRun(u).Kind == record.Unhealthy { // the page shows a rollout's message only after a login
 		next.Message += ": " + r.states(u)[m.To].Health
 	}
 	return r.failGroup(ctx, u, r.groups()[groupOf(u)], m.To, next.Message)

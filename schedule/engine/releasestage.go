@@ -129,7 +129,7 @@ func (r *releases) send(ctx context.Context, run *releaseRun) error {
 			return nil
 		}
 		held = time.Now()
-		return r.reg.Hold(ctx, names)
+		return r.reg.BeginBatch(ctx, names)
 	}
 	err := hold()
 	if err == nil {
@@ -149,7 +149,7 @@ func (r *releases) send(ctx context.Context, run *releaseRun) error {
 	if err != nil || names == nil {
 		return err
 	}
-	return r.reg.Release(ctx, names)
+	return r.reg.EndBatch(ctx, names)
 }
 
 func (r *releases) take(ctx context.Context, run *releaseRun, s release.Step) error {

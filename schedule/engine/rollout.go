@@ -207,7 +207,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []record.Unit) error 
 		}
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
-	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u record.Unit) bool { return !r.isHomeless(u) || u.Stored.Held }) {
+	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u record.Unit) bool { return !r.isHomeless(u) || u.Stored.InBatch }) {
 		return r.completeHomeless(ctx, pending[0])
 	}
 	return r.begin(ctx, slices.DeleteFunc(pending, r.isHomeless), units, unavailable, updating)
@@ -368,7 +368,7 @@ func (r *rollouts) fail(ctx context.Context, u record.Unit, machine, problem str
 	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", r.cache.MachineName(machine), "reason", problem)
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = record.RolloutFailed, problem, machine
-	if next.Failed = r.now.UTC(); u.Rollout.State != record.RolloutPending || u.Stored.Guest != nil {
+	if next.Failed = r.now.UTC(); u.Rollout.State != record.RolloutPending || u.Stored.SecondRun != nil {
 		next.Journal = r.journals.lastLines(ctx, r.cache, machine, failedRun(u))
 	}
 	if err := r.failSuspects(ctx, u); err != nil {

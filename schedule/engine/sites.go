@@ -30,8 +30,8 @@ const (
 	visitsWindow = 10 * time.Second
 	visitsSpread = 2 * time.Second
 
-	// otherWitnesses is the length of sitecheck.Inquiry.Others.
-	otherWitnesses = 2
+	// otherProbers is the length of sitecheck.Inquiry.Others.
+	otherProbers = 2
 )
 
 // siteTrials fails a rollout that breaks a site. The relatives of a unit are the units of its group and of its
@@ -439,7 +439,7 @@ func (ob *observer) inquiryOf(b siteBackend) sitecheck.Inquiry {
 	}
 	q.Host = b.machine
 	for _, m := range ob.cache.Machines() {
-		if m.ID != b.machine && m.ID != ob.sites.self && len(q.Others) < otherWitnesses {
+		if m.ID != b.machine && m.ID != ob.sites.self && len(q.Others) < otherProbers {
 			q.Others = append(q.Others, m.ID)
 		}
 	}

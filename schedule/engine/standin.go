@@ -92,12 +92,12 @@ func (mv *mover) hasProvenStandIn(u record.Unit) bool {
 
 // needsStandIn reports whether a stand-in is on trial, or serves while planned work has its unit down.
 func (mv *mover) needsStandIn(u record.Unit) bool {
-	g := u.Stored.Guest
+	g := u.Stored.SecondRun
 	if g.Machine != u.Machine || u.DesiredState != record.Launched {
 		return false
 	}
 	if u.Move != nil && u.Move.StartFirst {
-		return isGuestOf(*u.Move, u)
+		return isSecondRunOf(*u.Move, u)
 	}
 	isItsRollout := u.RollingOut() && u.Rollout.New == g.Hash && u.Rollout.State != record.RolloutFailed
 	if isItsRollout {
@@ -114,11 +114,11 @@ func (mv *mover) needsStandIn(u record.Unit) bool {
 
 // failedRun returns the unit whose journal tells why a rollout has failed.
 func failedRun(u record.Unit) string {
-	if g := u.Stored.Guest; g != nil && g.IsBeside && u.Rollout.State == record.RolloutPending {
+	if g := u.Stored.SecondRun; g != nil && g.IsBeside && u.Rollout.State == record.RolloutPending {
 		return twin.StandIn(u.Name)
 	}
 	return u.Name
 }
 
 // needsRollouts reports whether a new leader has work to continue for a unit.
-func needsRollouts(u record.Unit) bool { return u.RollingOut() || u.Stored.Guest != nil }
+func needsRollouts(u record.Unit) bool { return u.RollingOut() || u.Stored.SecondRun != nil }

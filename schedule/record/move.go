@@ -26,9 +26,9 @@ func (m Move) IsRecovery() bool { return m.Cause == MoveFailover || m.Cause == M
 // the units may have written to the new copy. For volumes in a pool, see GroupMove.
 //
 // A move with StartFirst is overlapping between preparing and stopping: the units are on trial on To as
-// guests, while From still runs them. If the trial fails, the move returns, and From has never stopped.
+// second runs, while From still runs them. If the trial fails, the move returns, and From has never stopped.
 //
-// If To is From, the guest is a stand-in under another name. The move is then complete with its trial, and the rollout
+// If To is From, the second run is a stand-in under another name. The move is then complete with its trial, and the rollout
 // goes on while the stand-in serves.
 //
 // In some phases an agent has a task. A finished move stays in the registry for a while.

@@ -13,7 +13,7 @@ import (
 
 // RunsOn reports whether the unit is scheduled to a machine, or has a second copy there during a move.
 func (u Unit) RunsOn(machine string) bool {
-	return u.Machine == machine || u.Stored.Guest.IsOn(machine)
+	return u.Machine == machine || u.Stored.SecondRun.IsOn(machine)
 }
 
 // IsSupplied reports whether a machine has confirmed that it has all that the unit needs.

@@ -95,7 +95,7 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Unknown, Cause: CauseOutdated, Reason: s.Outdated, Machine: v.Machine, Restarts: v.Restarts}
 	}
 	if !v.OK {
-		v.Code = cmp.Or(v.Code, FindingCode(s.Run.Hold))
+		v.Code = cmp.Or(v.Code, FindingCode(s.Run.BlockedBy))
 	}
 	return v
 }
@@ -149,9 +149,9 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return failing(CauseRefused, "cannot start")
 	case s.Run.Done:
 		return Verdict{Kind: Finished}
-	case s.Run.Hold == code.UnitWaits && state.Result == string(CauseDependency):
+	case s.Run.BlockedBy == code.UnitWaits && state.Result == string(CauseDependency):
 		return failing(CauseDependency, "cannot start")
-	case s.Run.Hold == code.UnitWaits:
+	case s.Run.BlockedBy == code.UnitWaits:
 		return Verdict{Kind: Starting, Reason: "has not started", Detail: state.Error}
 	case u.Pauses(s):
 		return Verdict{Kind: Waiting, Reason: "waits for its next run"}

@@ -74,7 +74,7 @@ func Check(s unit.ComposeService, lookup Lookup) (first Obstacle) {
 
 func whyWait(d unit.Dependency, other record.Unit, v record.Verdict) Reason {
 	switch {
-	case other.Stored.Held, isAboutToChange(other):
+	case other.Stored.InBatch, isAboutToChange(other):
 		return Changing
 	case !d.Ready:
 		return whyNotStarted(other, v)

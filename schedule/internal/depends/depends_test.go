@@ -18,7 +18,7 @@ var (
 func TestWhyAServiceWaitsForAnother(t *testing.T) {
 	db := record.Unit{Name: "db", DesiredState: record.Launched}
 	held, stopped, updated := db, db, db
-	held.Stored.Held = true
+	held.Stored.InBatch = true
 	stopped.DesiredState = record.Inactive
 	updated.Rollout = &record.Rollout{State: record.RolloutPending, New: unit.Hash{1}}
 	conditions := []unit.Dependency{{Unit: "db"}, {Unit: "db", Ready: true}, {Unit: "db", Ready: true, Optional: true}}

@@ -179,7 +179,7 @@ func newMember(u record.Unit) *Member {
 }
 
 func (m *Member) isActive() bool {
-	return m.DesiredState != record.Inactive && (!m.Stored.Held || m.Machine != "" || m.Global())
+	return m.DesiredState != record.Inactive && (!m.Stored.InBatch || m.Machine != "" || m.Global())
 }
 
 func (m *Member) isTravelling() bool {
@@ -371,7 +371,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 // Affects reports whether Schedulable can differ from [record.Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.Members[name]
-	return m != nil && (m.Stored.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.Group != nil && (m.Group.tied || m.Group.require != nil || m.Group.prefer != nil || slices.ContainsFunc(m.Group.Members, (*Member).isTravelling)))
+	return m != nil && (m.Stored.InBatch || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.Group != nil && (m.Group.tied || m.Group.require != nil || m.Group.prefer != nil || slices.ContainsFunc(m.Group.Members, (*Member).isTravelling)))
 }
 
 // Cluster returns the layout in the form that package schedule uses.

@@ -39,15 +39,15 @@ func namesOf(units []record.Unit) (names []string) {
 }
 
 func TestAMachineLoadsItsOwnUnitsAndThenTheGlobalOnesThatItAdmits(t *testing.T) {
-	stopped, guest := launched(t, "stopped.service", ""), launched(t, "guest.service", "")
+	stopped, secondRun := launched(t, "stopped.service", ""), launched(t, "guest.service", "")
 	stopped.DesiredState = record.Inactive
-	guest.Stored.Guest = &stored.Guest{Machine: "m2"}
+	secondRun.Stored.SecondRun = &stored.SecondRun{Machine: "m2"}
 	units := []record.Unit{
 		launched(t, "all.service", "[X-Fleet]\nGlobal=true"),
 		launched(t, "shy.service", "[X-Fleet]\nGlobal=true\nConflicts=web.service"),
 		launched(t, "web.service", ""),
 		stopped,
-		guest,
+		secondRun,
 	}
 	for machine, want := range map[string]string{
 		"m1": "[web.service guest.service all.service]",

@@ -84,8 +84,8 @@ func CopiesOf(u record.Unit, states []record.UnitState, machines map[string]reco
 	for _, s := range states {
 		if m := machines[s.Machine]; m.PublicIP.IsValid() && s.State.IsActive() {
 			e := Endpoint{u, m, s}
-			if u.Stored.Guest.IsOn(m.ID) {
-				e.Unit.Ports = u.Stored.Guest.Ports
+			if u.Stored.SecondRun.IsOn(m.ID) {
+				e.Unit.Ports = u.Stored.SecondRun.Ports
 			}
 			all = append(all, e)
 		}

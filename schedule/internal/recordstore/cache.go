@@ -116,9 +116,9 @@ type unitVersion struct {
 	start, moves, runs                                uint64
 	leaving, supplies                                 string
 	application, ownApplication                       record.ApplicationName
-	guest                                             *stored.Guest
+	secondRun                                         *stored.SecondRun
 	beside                                            *unit.File
-	held, bindsState                                  bool
+	batched, bindsState                               bool
 }
 
 // directory is one watched directory of the registry.
@@ -477,7 +477,7 @@ func isRemoval(a kv.Action) bool {
 // filesAfter returns the unit files that the cache must have before it applies ev.
 func (c *Cache) filesAfter(ctx context.Context, ev kv.Event) (map[unit.Hash]*unit.File, error) {
 	p := c.reg.keys.parse(ev.Node.Key)
-	if p.dir != unitsDir || p.name == "" || isRemoval(ev.Action) && p.field != guestKey {
+	if p.dir != unitsDir || p.name == "" || isRemoval(ev.Action) && p.field != secondRunKey {
 		return nil, nil
 	}
 	// Get the files that the unit needs with and without the event: the event is skipped if a
@@ -525,7 +525,7 @@ func (c *Cache) filesOf(ctx context.Context, units []*unitRecord) (map[unit.Hash
 // applyLocal applies a write of the cache's own Registry before the watch delivers it. file
 // is the unit file that the write refers to, or nil.
 func (c *Cache) applyLocal(ev kv.Event, file *unit.File) {
-	if c.scope.Machine != "" && c.reg.keys.parse(ev.Node.Key).field == holdKey && isRemoval(ev.Action) {
+	if c.scope.Machine != "" && c.reg.keys.parse(ev.Node.Key).field == batchKey && isRemoval(ev.Action) {
 		return // the hold must last until the watch has fetched the files of all its units
 	}
 	ev.Index = ev.Node.ModifiedIndex
@@ -601,7 +601,7 @@ func (c *Cache) apply(ev kv.Event) {
 	if p.field == "" {
 		exists = len(c.records.states[p.name]) > 0
 	}
-	held, move, leaving := c.records.holds[p.name], c.records.moves.byKey[p.name], c.units[p.name].leaving
+	batched, move, leaving := c.records.batches[p.name], c.records.moves.byKey[p.name], c.units[p.name].leaving
 	c.records.set(p, n)
 	switch p.dir {
 	case movesDir:
@@ -611,7 +611,7 @@ func (c *Cache) apply(ev kv.Event) {
 	case volumesDir, groupsDir:
 		c.note(func(s *changeSet) { s.volumes = true })
 	case unitsDir:
-		for _, names := range []nameSet{held, c.records.holds[p.name]} {
+		for _, names := range []nameSet{batched, c.records.batches[p.name]} {
 			for name := range names {
 				c.noteUnit(name)
 			}
@@ -653,7 +653,7 @@ func (c *Cache) replace(dir string, loaded records) {
 		c.records.volumes = loaded.volumes
 		c.note(func(s *changeSet) { s.volumes = s.volumes || len(old.volumes)+len(loaded.volumes) > 0 })
 	case unitsDir:
-		c.records.units, c.records.holds = loaded.units, loaded.holds
+		c.records.units, c.records.batches = loaded.units, loaded.batches
 		for _, units := range []map[string]*unitRecord{old.units, loaded.units} {
 			for name := range units {
 				c.noteUnit(name)
@@ -702,8 +702,8 @@ func (c *Cache) noteUnit(name string) {
 		if _, ok := c.files[hash]; ok {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
-				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
-				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.key.Index, guest: rec.guest,
+				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, batched: c.records.batches.has(name),
+				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.key.Index, secondRun: rec.secondRun,
 			}
 			if rec.supplies != nil {
 				now.supplies = fmt.Sprint(rec.supplies)
@@ -777,7 +777,7 @@ func (c *Cache) inScope(rec *unitRecord) bool {
 		return false
 	}
 	_, isStandby := rec.supplies[c.scope.Machine]
-	return c.scope.Machine == "" || isStandby || rec.scheduled == c.scope.Machine || rec.guest.IsOn(c.scope.Machine) || c.mayBeGlobal(rec)
+	return c.scope.Machine == "" || isStandby || rec.scheduled == c.scope.Machine || rec.secondRun.IsOn(c.scope.Machine) || c.mayBeGlobal(rec)
 }
 
 // mayBeGlobal reports whether a unit is or could be global. fleet 1.0 records this only in the
@@ -849,7 +849,7 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 			Provenance:   rec.object.Provenance,
 			Runs:         rec.runs.key,
 			StartRequest: rec.start,
-			Held:         c.records.holds.has(name),
+			InBatch:      c.records.batches.has(name),
 			Leaving:      rec.leaving(),
 			Supplies:     rec.supplies,
 		},
@@ -871,12 +871,12 @@ func (c *Cache) unit(name string) (record.Unit, error) {
 			u.Stored.PortsBack = parsePorts(rec.ports[u.Move.From])
 		}
 	}
-	if g := rec.guest; g != nil {
-		u.Stored.Guest = &stored.Guest{Machine: g.Machine, Hash: g.Hash, Ports: parsePorts(rec.ports[g.Machine])}
-		u.Stored.Guest.IsBeside = g.IsBeside
-		u.Stored.Guest.Beside = c.standInOf(u, rec)
+	if g := rec.secondRun; g != nil {
+		u.Stored.SecondRun = &stored.SecondRun{Machine: g.Machine, Hash: g.Hash, Ports: parsePorts(rec.ports[g.Machine])}
+		u.Stored.SecondRun.IsBeside = g.IsBeside
+		u.Stored.SecondRun.Beside = c.standInOf(u, rec)
 		if g.IsOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
-			u.Ports = u.Stored.Guest.Ports
+			u.Ports = u.Stored.SecondRun.Ports
 		}
 	}
 	if c.scope.States {

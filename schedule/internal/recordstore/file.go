@@ -176,8 +176,8 @@ func (u *unitRecord) hashes() (all []unit.Hash) {
 	if u.object != nil {
 		all = append(all, u.object.UnitHash)
 	}
-	if u.guest != nil {
-		all = append(all, u.guest.Hash)
+	if u.secondRun != nil {
+		all = append(all, u.secondRun.Hash)
 	}
 	if r := u.rollout; r != nil {
 		all = append(all, r.New, r.Old)

@@ -31,10 +31,10 @@ import (
 //	<root>/job/<unit>/pin                 machine that the unit is pinned to
 //	<root>/job/<unit>/ports/<machine>     dynamic ports of the unit on that machine
 //	<root>/job/<unit>/rollout             replacement of the unit's file
-//	<root>/job/<unit>/hold                see Registry.Hold; has a TTL
+//	<root>/job/<unit>/hold                see Registry.BeginBatch; has a TTL
 //	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
 //	<root>/job/<unit>/runs                see JobRun
-//	<root>/job/<unit>/guest               see Guest
+//	<root>/job/<unit>/guest               see SecondRun
 //	<root>/job/<unit>/application         see Registry.SetApplication
 //	<root>/job/<unit>/supplies/<machine>  see Supply
 //	<root>/images/<hash>                  see imagesValue
@@ -92,10 +92,10 @@ const (
 	pinKey          = "pin"
 	portsKey        = "ports"
 	rolloutKey      = "rollout"
-	holdKey         = "hold"
+	batchKey        = "hold"
 	startKey        = "start"
 	runsKey         = "runs"
-	guestKey        = "guest"
+	secondRunKey    = "guest"
 	applicationKey  = "application"
 	suppliesKey     = "supplies"
 

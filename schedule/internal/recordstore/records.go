@@ -19,7 +19,7 @@ type records struct {
 	states    map[string]map[string]record.UnitState // by unit and machine
 	rebalance *RebalanceRequest                      // nil if there is none
 	volumes   map[string][]record.Volume             // by key; immutable values
-	holds     holds
+	batches   batches
 	moves     moves
 	groups    groupRecords
 	histories map[string]release.History // by the name of the key
@@ -32,7 +32,7 @@ func newRecords() records {
 		states:    make(map[string]map[string]record.UnitState),
 		volumes:   make(map[string][]record.Volume),
 		groups:    groupRecords{byID: map[string]record.VolumeGroup{}, removals: map[string]record.Removal{}},
-		holds:     make(holds),
+		batches:   make(batches),
 		histories: map[string]release.History{},
 		moves:     moves{map[string]*record.Move{}, map[string][]*record.Move{}},
 	}
@@ -54,7 +54,7 @@ type unitRecord struct {
 	rollout   *record.Rollout   // immutable; nil if there is none or its value is invalid
 	start     uint64            // index of the start request, or 0
 	runs      jobRuns
-	guest     *stored.Guest // immutable, and without Ports
+	secondRun *stored.SecondRun // immutable, and without Ports
 
 	application string
 	supplies    map[string]stored.Supply // immutable; nil if there are none
@@ -104,14 +104,14 @@ func (r *records) set(p path, n *kv.Node) {
 			r.volumes[p.name] = v.Copies
 		}
 	case unitsDir:
-		r.holds.set(p, n)
+		r.batches.set(p, n)
 		rec := r.units[p.name]
 		if rec == nil {
 			rec = &unitRecord{name: p.name}
 			r.units[p.name] = rec
 		}
 		rec.set(p, n)
-		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin+rec.application == "" && len(rec.ports)+len(rec.supplies) == 0 && rec.rollout == nil && rec.guest == nil {
+		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin+rec.application == "" && len(rec.ports)+len(rec.supplies) == 0 && rec.rollout == nil && rec.secondRun == nil {
 			delete(r.units, p.name)
 		}
 	case machinesDir:
@@ -195,8 +195,8 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		}
 	case p.field == runsKey:
 		u.runs = decodeRuns(n)
-	case p.field == guestKey:
-		u.guest, u.options = decodeGuest(n), nil
+	case p.field == secondRunKey:
+		u.secondRun, u.options = decodeSecondRun(n), nil
 	case p.field == applicationKey:
 		u.application = value
 	case p.field == pinKey:
@@ -225,11 +225,11 @@ func (u *unitRecord) leaving() string {
 }
 
 // hash returns the hash of the unit file that a machine uses. During the rollout of a global
-// unit, and with a guest, it depends on the machine. For the machine ID "", it returns the hash in
+// unit, and with a second run, it depends on the machine. For the machine ID "", it returns the hash in
 // the unit's object key.
 func (u *unitRecord) hash(machine string) unit.Hash {
-	if u.guest.IsOn(machine) {
-		return u.guest.Hash
+	if u.secondRun.IsOn(machine) {
+		return u.secondRun.Hash
 	}
 	if u.rollout != nil {
 		if h, ok := u.rollout.Machines[machine]; ok {
@@ -241,8 +241,8 @@ func (u *unitRecord) hash(machine string) unit.Hash {
 
 // neededFiles returns the files that a cache must have for the unit.
 func (u *unitRecord) neededFiles(machine string) []unit.Hash {
-	if u.guest != nil && u.guest.IsBeside {
-		return []unit.Hash{u.hash(machine), u.guest.Hash}
+	if u.secondRun != nil && u.secondRun.IsBeside {
+		return []unit.Hash{u.hash(machine), u.secondRun.Hash}
 	}
 	return []unit.Hash{u.hash(machine)}
 }

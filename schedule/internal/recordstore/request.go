@@ -11,59 +11,59 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// requestTTL ends a hold whose writer has died, and a start request.
+// requestTTL ends a batch whose writer has died, and a start request.
 const requestTTL = 30 * time.Second
 
-// Hold makes several writes take effect together. Until Release, but at most for 30 seconds, the named
+// BeginBatch makes several writes take effect together. Until EndBatch, but at most for 30 seconds, the named
 // units are not placed, loaded, started or rolled out. They need not exist yet.
 //
-// The hold is a key of the first unit, so that a watch delivers it in order with the writes.
-func (r *Registry) Hold(ctx context.Context, names []string) error {
-	if err := checkHold(names); err != nil {
+// The batch is a key of the first unit, so that a watch delivers it in order with the writes.
+func (r *Registry) BeginBatch(ctx context.Context, names []string) error {
+	if err := checkBatch(names); err != nil {
 		return err
 	}
-	_, err := r.set(ctx, r.keys.key(unitsDir, names[0], holdKey), encode(names), requestTTL)
+	_, err := r.set(ctx, r.keys.key(unitsDir, names[0], batchKey), encode(names), requestTTL)
 	return err
 }
 
-// Release ends the Hold with the same names.
-func (r *Registry) Release(ctx context.Context, names []string) error {
-	if err := checkHold(names); err != nil {
+// EndBatch ends the batch with the same names.
+func (r *Registry) EndBatch(ctx context.Context, names []string) error {
+	if err := checkBatch(names); err != nil {
 		return err
 	}
-	err := r.compareAndDelete(ctx, r.keys.key(unitsDir, names[0], holdKey), kv.Condition{PrevValue: encode(names)})
+	err := r.compareAndDelete(ctx, r.keys.key(unitsDir, names[0], batchKey), kv.Condition{PrevValue: encode(names)})
 	if conditionFailed(err) {
 		return nil
 	}
 	return err
 }
 
-func checkHold(names []string) error {
+func checkBatch(names []string) error {
 	if len(names) == 0 {
 		return invalid.Errorf("a hold needs a unit")
 	}
 	return checkDesiredState(names[0], record.Inactive)
 }
 
-// holds has the held units by the unit whose key names them.
-type holds map[string]nameSet
+// batches has the units of each batch, by the unit whose key names them.
+type batches map[string]nameSet
 
-func (h holds) set(p path, n *kv.Node) {
-	if p.field != holdKey && p.field != "" {
+func (b batches) set(p path, n *kv.Node) {
+	if p.field != batchKey && p.field != "" {
 		return
 	}
-	delete(h, p.name)
+	delete(b, p.name)
 	var names []string
 	if n != nil && json.Unmarshal([]byte(n.Value), &names) == nil {
-		h[p.name] = nameSet{}
+		b[p.name] = nameSet{}
 		for _, name := range names {
-			h[p.name].add(name)
+			b[p.name].add(name)
 		}
 	}
 }
 
-func (h holds) has(name string) bool {
-	for _, names := range h {
+func (b batches) has(name string) bool {
+	for _, names := range b {
 		if _, ok := names[name]; ok {
 			return true
 		}

@@ -32,11 +32,11 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *layout.Layout, m reco
 	if missing == nil {
 		return r.switchGroup(ctx, l, m)
 	}
-	held := slices.Concat(m.Units, missing)
-	if err := r.Hold(ctx, held); err != nil {
+	batch := slices.Concat(m.Units, missing)
+	if err := r.BeginBatch(ctx, batch); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.Release(context.WithoutCancel(ctx), held)) }()
+	defer func() { err = errors.Join(err, r.EndBatch(context.WithoutCancel(ctx), batch)) }()
 	if err := r.switchGroup(ctx, l, m); err != nil {
 		return err
 	}

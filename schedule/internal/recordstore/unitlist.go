@@ -66,8 +66,8 @@ func (c *Cache) outdatedLists() map[string]unitList {
 			delete(lists, id)
 		}
 	}
-	for _, held := range c.records.holds { // a list brings the units of a hold at once
-		for name := range held {
+	for _, batched := range c.records.batches { // a list brings the units of a batch at once
+		for name := range batched {
 			if rec := c.records.units[name]; rec != nil {
 				delete(lists, rec.scheduled)
 			}
@@ -106,7 +106,7 @@ func (c *Cache) desiredLists() map[string]unitList {
 				lists[id][name] = rec.version
 			}
 		}
-		if g := rec.guest; g != nil && lists[g.Machine] != nil {
+		if g := rec.secondRun; g != nil && lists[g.Machine] != nil {
 			lists[g.Machine][name] = rec.version
 		}
 	}
@@ -148,7 +148,7 @@ func (c *Cache) followList(ctx context.Context, d *directory) {
 	read := unitList{} // the units in the cache are at least as new as these versions
 	c.update(nil, func() {
 		d.unwatched, d.local = true, localWrites{}
-		clear(c.records.holds) // a list brings all units of a plan at once
+		clear(c.records.batches) // a list brings all units of a plan at once
 		for name, rec := range c.records.units {
 			if c.inScope(rec) || unit.Name(name).IsTemplate() {
 				read[name] = 0

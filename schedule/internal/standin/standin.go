@@ -4,8 +4,8 @@
 //	the unit      old file ──────────────────┤ withdrawn ├─ stop, start ─┤ new file, on trial ───▶
 //	its stand-in        ├─ new file, on trial ─┤ gets the requests ──────────────────────────┤ withdrawn
 //
-// The unit keeps its name, its addresses and its ports, so nothing else has to follow an update. A stand-in is the guest
-// of a move whose target is its source, see stored.Guest. It is no unit of the store: each reader derives it with [Of].
+// The unit keeps its name, its addresses and its ports, so nothing else has to follow an update. A stand-in is the second run
+// of a move whose target is its source, see stored.SecondRun. It is no unit of the store: each reader derives it with [Of].
 package standin
 
 import (
@@ -27,7 +27,7 @@ import (
 
 // Of returns the stand-in of a unit from a cache. Its Hash is that of the new file, from which its File is derived.
 func Of(u record.Unit) (_ record.Unit, exists bool) {
-	g := u.Stored.Guest
+	g := u.Stored.SecondRun
 	if g == nil || g.Beside == nil || g.Machine != u.Machine || u.DesiredState != record.Launched {
 		return record.Unit{}, false
 	}

@@ -63,8 +63,8 @@ type Run struct {
 	Data DataFault `json:"data,omitzero"`
 	// Copying is true while data of the unit enters or leaves the pool.
 	Copying bool `json:"copying,omitempty"`
-	// Hold is the code of the finding from the check that keeps the unit from running on the machine.
-	Hold string `json:"hold,omitempty"`
+	// BlockedBy is the code of the finding from the check that keeps the unit from running on the machine.
+	BlockedBy string `json:"hold,omitempty"`
 	// Done is true if a Compose service has exited with 0, and needs no further run.
 	Done bool `json:"done,omitempty"`
 	// Finishing is true for a job whose present run keeps the previous file, and for its timers, which pause meanwhile.

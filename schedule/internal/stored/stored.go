@@ -24,13 +24,13 @@ type Unit struct {
 
 	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
 	StartRequest uint64
-	// Held is true between Hold and Release.
-	Held bool
+	// InBatch is true between BeginBatch and EndBatch.
+	InBatch bool
 	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
 	Leaving string
-	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
+	// SecondRun is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
 	// are those of the copy.
-	Guest *Guest
+	SecondRun *SecondRun
 	// Supplies is by machine ID. It must not be changed.
 	Supplies map[string]Supply
 }

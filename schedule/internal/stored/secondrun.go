@@ -2,16 +2,16 @@ package stored
 
 import "github.com/strakeproject/strake/unit"
 
-// Guest is the second copy of a unit during a move that starts first. The machine runs it as if the unit
+// SecondRun is the second copy of a unit during a move that starts first. The machine runs it as if the unit
 // were scheduled there, but does not report it as launched. On the unit's own machine it is a stand-in, see package standin.
-type Guest struct {
+type SecondRun struct {
 	Machine string
 	// Hash is the file of the copy. In a rollout it differs from the file of the unit.
 	Hash unit.Hash
 	// IsBeside is true for a stand-in. Beside is then set, once the cache has read the file with Hash.
 	IsBeside bool
 	Beside   *StandIn
-	// Ports are its dynamic ports. SetGuest does not store them: call SetPorts first.
+	// Ports are its dynamic ports. SetSecondRun does not store them: call SetPorts first.
 	Ports []uint16
 }
 
@@ -24,8 +24,8 @@ type StandIn struct {
 	Provenance Provenance
 }
 
-// IsOn reports whether there is a guest that runs under the name of its unit, and it is on the machine.
-func (g *Guest) IsOn(machine string) bool { return g != nil && !g.IsBeside && g.Machine == machine }
+// IsOn reports whether there is a second run that runs under the name of its unit, and it is on the machine.
+func (g *SecondRun) IsOn(machine string) bool { return g != nil && !g.IsBeside && g.Machine == machine }
 
 // Supply says whether a machine has the images and paths of a unit, see [unit.Containers]. The machine of the
 // unit writes one before it loads the unit. The engine asks a second machine with the zero value, so that a

@@ -62,8 +62,8 @@ func (q Inquiry) Ask(ctx context.Context, prober Prober) Testimony {
 		machine string // "" for this one
 		Result
 	}
-	witnesses := append([]string{q.Host}, q.Others...)
-	reports := make(chan report, len(witnesses)+1)
+	probers := append([]string{q.Host}, q.Others...)
+	reports := make(chan report, len(probers)+1)
 	ownFailure := make(chan struct{})
 	probes.Go(func() {
 		own := q.Run(ctx)
@@ -72,7 +72,7 @@ func (q Inquiry) Ask(ctx context.Context, prober Prober) Testimony {
 			close(ownFailure)
 		}
 	})
-	for _, machine := range witnesses {
+	for _, machine := range probers {
 		probes.Go(func() {
 			r := report{machine: machine}
 			defer func() { reports <- r }()
@@ -87,7 +87,7 @@ func (q Inquiry) Ask(ctx context.Context, prober Prober) Testimony {
 			}
 		})
 	}
-	for range len(witnesses) + 1 {
+	for range len(probers) + 1 {
 		switch r := <-reports; {
 		case r.Status != 0:
 			return Testimony{Result: r.Result, IsLinkBad: r.machine != ""}
