@@ -1,4 +1,4 @@
-package main
+package strake
 
 import (
 	"testing"
@@ -10,7 +10,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"strake": main, "etcdctl": main, "locksmithctl": main})
+	testscript.Main(m, map[string]func(){"strake": Main, "etcdctl": Main, "locksmithctl": Main})
 }
 
 // The tests of all commands that change a machine are in internal/systemtest/machines.

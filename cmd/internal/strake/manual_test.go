@@ -1,4 +1,4 @@
-package main
+package strake
 
 import (
 	"os"
@@ -18,7 +18,7 @@ func TestTheManualHasEachSettingWithItsDefault(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	page, err := os.ReadFile("../../docs/settings.md")
+	page, err := os.ReadFile("../../../docs/settings.md")
 	check(err)
 	want, err := parseConfig(nil, fstest.MapFS{})
 	check(err)
