@@ -75,7 +75,7 @@ type Config struct {
 	// Heal restarts a service that fails or stays unhealthy, and then asks the engine for another
 	// machine. Default: the unit stays as systemd leaves it.
 	Heal bool
-	// Host is opaque. Package fleet sets it. Default: units with Once=yes or Copies= fail to load, no volume moves to
+	// Host is opaque. Package parts sets it. Default: units with Once=yes or Copies= fail to load, no volume moves to
 	// this machine, and the agent starts nothing without the store.
 	Host agentparts.Config
 	// Logger logs each operation on a unit. Default: no logging.

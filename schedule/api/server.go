@@ -69,7 +69,7 @@ type ServerConfig struct {
 	Loader ImageLoader
 	// Executor runs commands in units. Default: such requests fail with status 501.
 	Executor Executor
-	// Backend is opaque. Package fleet sets it. Default: requests for images, builds, archives and findings fail
+	// Backend is opaque. Package parts sets it. Default: requests for images, builds, archives and findings fail
 	// with status 501, and a state counts until it expires.
 	Backend backend.Sources
 	// Metrics handles requests for /metrics. Default: status 404.

@@ -48,7 +48,7 @@ type Config struct {
 	// Journal supplies the log lines that are stored with a failed rollout. Default: no lines
 	// are stored.
 	Journal JournalSource
-	// Host is opaque. Package fleet sets it. Default: AutoUpdate=registry has no effect, and the trial of a rollout
+	// Host is opaque. Package parts sets it. Default: AutoUpdate=registry has no effect, and the trial of a rollout
 	// looks only at units, and not at their sites.
 	Host engineparts.Config
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.

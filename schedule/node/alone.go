@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -39,8 +38,8 @@ func (n *Node) awaitStore(ctx context.Context) error {
 	trusted, distrust := context.WithCancel(ctx)
 	alone.Go(func() { defer distrust(); n.awaitRemoval(ctx) })
 	alone.Go(func() {
-		if friend.Of(n.agent()).RunAlone(trusted); ctx.Err() == nil {
-			n.cfg.Logger.Error("this machine was removed from the cluster, and has stopped its units", "err", n.units.StopUnits(ctx))
+		if n.units.Agent.RunAlone(trusted); ctx.Err() == nil {
+			n.cfg.Logger.Error("this machine was removed from the cluster, and has stopped its units", "err", n.units.Agent.Shutdown(ctx))
 		}
 	})
 	alone.Go(func() {
@@ -97,5 +96,5 @@ func (n *Node) keepSubnet(ctx context.Context) error {
 func (n *Node) lastNames() *dns.Fallback {
 	self := n.id.Self()
 	machine := record.Machine{ID: self.ID, PublicIP: self.Addr, Facts: n.addFacts(map[string]string{})}
-	return &dns.Fallback{File: filepath.Join(n.cfg.Dir, namesFile), Machine: machine, Units: friend.Of(n.agent()).ActiveUnits, States: n.units.States}
+	return &dns.Fallback{File: filepath.Join(n.cfg.Dir, namesFile), Machine: machine, Units: n.units.Agent.ActiveUnits, States: n.units.States}
 }

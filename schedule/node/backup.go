@@ -15,12 +15,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -220,17 +219,17 @@ func (n *Node) repositoryWarnings() []record.Finding {
 	return []record.Finding{diagnosis.MachineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
-func (n *Node) poolConfig() *nodeparts.Pool {
+func (n *Node) poolConfig() *parts.PoolConfig {
 	if !n.cfg.hasPool() {
 		return nil
 	}
-	return &nodeparts.Pool{Dir: poolDir, CacheDir: cacheDir, Interval: n.cfg.CopyInterval, WriteStore: n.Backup, StoreVersion: n.storeVersion}
+	return &parts.PoolConfig{Dir: poolDir, CacheDir: cacheDir, Interval: n.cfg.CopyInterval, WriteStore: n.Backup, StoreVersion: n.storeVersion}
 }
 
 func (c *Config) hasPool() bool { return c.ownsHost() && !c.Self.Witness }
 
 func (n *Node) runPool(ctx context.Context) error {
-	friend.Of(n.units).RunPool(ctx, func() error {
+	n.units.RunPool(ctx, func() error {
 		select {
 		case <-ctx.Done():
 		case <-n.units.Joined():

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/record"
@@ -40,7 +39,7 @@ func (c *Config) systemDisks() []ownDisk {
 // lookAtDisks starts a look at the disks of the system, and at those of the volumes in use.
 func (n *Node) lookAtDisks(ctx context.Context) error {
 	all := n.cfg.systemDisks()
-	active, _ := friend.Of(n.agent()).ActiveUnits(ctx) // the part "unit states" reports the error
+	active, _ := n.units.Agent.ActiveUnits(ctx) // the part "unit states" reports the error
 	for _, u := range active {
 		for _, v := range u.Profile.Volumes {
 			if filepath.IsAbs(v.Name) && !v.ReadOnly && !slices.Contains(all, ownDisk{path: v.Name}) {
@@ -103,7 +102,7 @@ func fillingAdvice(device uint64) string {
 // freeInPool returns the free space of a device that the image of the pool holds.
 func freeInPool(device uint64) uint64 { return uint64((&pool.Pool{Dir: poolDir}).FreeOn(device)) }
 
-// conditions is nodeparts.Config.Conditions.
+// conditions is parts.NodeConfig.Conditions.
 func (n *Node) conditions(context.Context) record.Conditions {
 	all, _ := n.judgeDisks()
 	if reason := n.router.Trouble(); reason != "" {

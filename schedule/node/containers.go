@@ -12,7 +12,6 @@ import (
 	"regexp"
 
 	"github.com/strakeproject/strake/internal/containernet"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/schedule/node/internal/admission"
@@ -69,8 +68,8 @@ func readSubnetFile() (subnetenv.File, error) {
 
 // forwardPrivatePorts keeps the private addresses of the containers in the kernel.
 func (n *Node) forwardPrivatePorts(ctx context.Context) error {
-	for own := range friend.Of(n.units).Forwards(ctx) {
-		active, err := friend.Of(n.agent()).ActiveUnits(ctx)
+	for own := range n.units.Forwards(ctx) {
+		active, err := n.units.Agent.ActiveUnits(ctx)
 		if err != nil {
 			continue // the part "unit states" reports it
 		}

@@ -18,11 +18,10 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node/internal/firewall"
 	"github.com/strakeproject/strake/schedule/record"
@@ -142,7 +141,7 @@ func (n *Node) confine() error {
 	} else if err := n.applyConfinement(); err != nil {
 		n.drill.lack.Store(&err)
 	}
-	friend.Of(n.units).Confine(nodeparts.Confinement{Slice: drillSlice, BuildBridge: buildBridge, Barrier: n.drill.barrier})
+	n.units.Confine(parts.Confinement{Slice: drillSlice, BuildBridge: buildBridge, Barrier: n.drill.barrier})
 	close(n.drill.begun)
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // Stalled returns an error while the node hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
-func (n *Node) Stalled() error { return n.units.Stalled() }
+func (n *Node) Stalled() error { return n.units.Agent.Stalled() }
 
 // watchCloudConfig reports the failure of a cloud-config, until its units have succeeded in this boot.
 func (n *Node) watchCloudConfig(ctx context.Context) error {

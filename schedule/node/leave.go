@@ -18,15 +18,14 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
+	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -408,15 +407,15 @@ func Cleanup(ctx context.Context, cfg Config) (err error) {
 }
 
 func removeUnits(ctx context.Context, cfg Config) error {
-	f, err := fleet.Open(ctx, fleet.Config{
+	f, err := parts.Open(ctx, parts.Config{
 		Registry: registry.New(nil, registry.Config{}), // an agent that has never run does not use it
 		Machine:  record.Machine{ID: "unregistered"}, Runner: cfg.Runner, Systemd: *cmp.Or(cfg.Systemd, &systemd.Config{}),
-	})
+	}, parts.NodeConfig{})
 	if err != nil {
 		return err
 	}
-	if err = f.StopUnits(ctx); err == nil {
-		err = friend.Of(f).RemoveContainers(ctx)
+	if err = f.Agent.Shutdown(ctx); err == nil {
+		err = f.RemoveContainers(ctx)
 	}
 	f.Close()
 	if err != nil || !cfg.ownsHost() {

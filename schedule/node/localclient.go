@@ -7,14 +7,13 @@ import (
 	"net/http"
 	"net/netip"
 
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/localclient"
 )
 
 // This file keeps the containers on the network of the host from all that trusts a loopback address.
 
 func (n *Node) checkCgroup(ctx context.Context, cgroup string) error {
-	return friend.Of(n.units).CheckStoreAccess(ctx, cgroup)
+	return n.units.CheckStoreAccess(ctx, cgroup)
 }
 
 // mustLogIn returns page.Config.MustLogIn. A container that may use the store may also read the page.

@@ -29,7 +29,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
@@ -54,7 +54,7 @@ import (
 // parts are retried, and [Client.Status] shows their errors.
 type Node struct {
 	*Client
-	units     *fleet.Fleet
+	units     *parts.Set
 	processes *process.Runner // the default runner, or nil
 	probe     netcheck.Probe
 	events    *recorder.Recorder
@@ -132,7 +132,7 @@ func (n *Node) newRouter() *router.Router {
 	self.Addr = n.cfg.localAddr() // the packets of clients arrive there
 	return router.New(router.Config{
 		Self: self, Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
-		Call: n.call, Withdraw: func(on bool) { friend.Of(n.agent()).Withdraw(on) }, Logger: n.cfg.Logger,
+		Call: n.call, Withdraw: func(on bool) { n.units.Agent.Withdraw(on) }, Logger: n.cfg.Logger,
 		Timeout: func() time.Duration { return n.timers().scale(2 * time.Second) },
 
 		ConnectTimeout: func() time.Duration { return n.timers().scale(500 * time.Millisecond) },
@@ -181,32 +181,32 @@ func (n *Node) openUnits(ctx context.Context) error {
 	collectFindings := func(metrics chan<- prometheus.Metric) { n.collectFindings(sockets.Background(ctx), metrics) }
 	timers := n.timers()
 	leases, _ := n.Store().(kv.Leaser) // it is one
-	cfg := fleet.Config{
+	cfg := parts.Config{
 		Registry: (*registry.Registry)(n.registry), Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: timers.engineInterval(), Heal: !n.cfg.DisableHealing, DisableEngine: self.Witness,
-		Node: nodeparts.Config{
-			Agent:        agentparts.Config{StateFile: filepath.Join(n.cfg.Dir, assignmentFile), Leases: leases, Conditions: n.conditions},
-			DisableAgent: self.Witness,
-			MoveVolumes:  true,
-			ShareImages:  true,
-			BuildStore:   n.Store(),
-			Pool:         n.poolConfig(),
-			Findings:     summarySource{n.Client},
-			RetryOrders:  n.retryOrders,
-			Outdated:     n.findOutdated,
-		},
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(collectFindings)},
 	}
+	ofNode := parts.NodeConfig{
+		Agent:        agentparts.Config{StateFile: filepath.Join(n.cfg.Dir, assignmentFile), Leases: leases, Conditions: n.conditions},
+		DisableAgent: self.Witness,
+		MoveVolumes:  true,
+		ShareImages:  true,
+		BuildStore:   n.Store(),
+		Pool:         n.poolConfig(),
+		Findings:     summarySource{n.Client},
+		RetryOrders:  n.retryOrders,
+		Outdated:     n.findOutdated,
+	}
 	if n.cfg.Services {
-		cfg.Node.Agent.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
-		cfg.Node.Visits = visitSource{n.Client}
-		cfg.Node.Agent.Connections = n.router.Connections
-		cfg.Node.Agent.PrivateConnections = router.PrivateConnections
-		cfg.Node.Agent.AwaitLastInstance = n.router.AwaitLastInstance
+		ofNode.Agent.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
+		ofNode.Visits = visitSource{n.Client}
+		ofNode.Agent.Connections = n.router.Connections
+		ofNode.Agent.PrivateConnections = router.PrivateConnections
+		ofNode.Agent.AwaitLastInstance = n.router.AwaitLastInstance
 	}
 	if n.cfg.Systemd != nil {
-		cfg.Systemd, cfg.Node.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
+		cfg.Systemd, ofNode.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
 	} else if cfg.Runner == nil {
 		n.processes, err = process.Open(ctx, process.Config{Dir: filepath.Join(n.cfg.Dir, "units"), MachineID: self.ID, Hostname: self.Name, Logger: n.cfg.Logger})
 		if err != nil {
@@ -214,7 +214,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 		}
 		cfg.Runner = n.processes
 	}
-	n.units, err = fleet.Open(ctx, cfg)
+	n.units, err = parts.Open(ctx, cfg, ofNode)
 	return err
 }
 
@@ -242,7 +242,7 @@ func (n *Node) run(ctx context.Context) error {
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
 	if n.socket != nil {
-		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
+		tasks.Go(func() error { return n.units.API.Serve(ctx, n.socket) })
 	}
 	if n.awaitAddress(ctx) != nil {
 		return tasks.Wait()
@@ -313,5 +313,5 @@ func (n *Node) PreparePowerOff(ctx context.Context) error {
 	var leaving sync.WaitGroup // usually logind has announced the shutdown, and this is over
 	defer leaving.Wait()
 	leaving.Go(func() { n.router.Leave(ctx, true) })
-	return n.units.PreparePowerOff(ctx)
+	return n.units.Agent.PreparePowerOff(ctx)
 }

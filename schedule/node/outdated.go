@@ -25,7 +25,7 @@ func whyOutdated(r fullReport, err error, span time.Duration) string {
 	return ""
 }
 
-// findOutdated is nodeparts.Config.Outdated. It asks only registered machines, so a dead one delays it only briefly.
+// findOutdated is parts.NodeConfig.Outdated. It asks only registered machines, so a dead one delays it only briefly.
 func (n *Node) findOutdated(ctx context.Context) (map[string]string, error) {
 	registered, err := n.registry.Machines(ctx)
 	if err != nil {

@@ -12,13 +12,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot/host"
-	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/internal/dns/resolved"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/firewall"
@@ -165,7 +163,7 @@ func (c *Config) parts() []part {
 			name: partDrill, on: c.ownsHost(), run: (*Node).keepConfined, remove: removeConfinement,
 			advice: "A drill needs nftables, cgroup v2, and Linux 5.13 or newer.",
 		},
-		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return friend.Of(n.units).Err() }, again: beat(hostInterval)},
+		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "kills for memory", on: c.ownsHost() && hasUnits, run: (*Node).lookForMemoryKills, again: beat(2 * hostInterval)},
 		{name: "ports of databases", on: c.ownsHost() && hasUnits, run: (*Node).lookAtListeners, again: beat(2 * hostInterval)},
@@ -222,7 +220,7 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 func (n *Node) startResuming(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { friend.Of(n.agent()).Resume(ctx) })
+	running.Go(func() { n.units.Agent.Resume(ctx) })
 	return func() { cancel(); running.Wait() }
 }
 
@@ -263,5 +261,3 @@ func (n *Node) setFailure(p Part, reason string) bool {
 	}
 	return old != reason
 }
-
-func (n *Node) agent() *agent.Agent { return friend.Of(n.units).Agent() }

@@ -14,7 +14,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/localclient"
 	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/internal/sockets"
@@ -64,7 +63,7 @@ func (n *Node) lookAtListeners(ctx context.Context) error {
 			inodes[s.Addr] = s.Inode
 		}
 	}
-	units, _ := friend.Of(n.agent()).ActiveUnits(ctx) // the part "unit states" reports the error
+	units, _ := n.units.Agent.ActiveUnits(ctx) // the part "unit states" reports the error
 	found := traffic.PublicDatabases(machine, units, addresses, func(at netip.AddrPort, public netip.Addr) traffic.Listener {
 		if public == self.Addr {
 			public = n.cfg.localAddr()

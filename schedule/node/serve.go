@@ -12,12 +12,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/nodeparts"
+	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
@@ -46,7 +45,7 @@ func (n *Node) handler() http.Handler {
 		Registry: (*registry.Registry)(n.registry), Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
 		Status: n.pageStatus, Usage: n.fetchUsage, Requests: n.Requests, Grants: n.grants, MustLogIn: n.mustLogIn(),
 		Sizes: n.Fleet().Sizes,
-		API:   n.units.API(),
+		API:   n.units.API,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
@@ -62,8 +61,8 @@ func (n *Node) handler() http.Handler {
 	mux.Handle("POST "+netcheck.DescribePath, n.inviter())
 	mux.Handle("POST "+netcheck.CallBackPath, n.inviter())
 	mux.Handle("POST "+cluster.RecoveryPath, n.cluster.RecoveryHandler())
-	mux.Handle("/fleet/", n.admit(n.units.API()))
-	mux.Handle("/metrics", n.admit(n.units.API()))
+	mux.Handle("/fleet/", n.admit(n.units.API))
+	mux.Handle("/metrics", n.admit(n.units.API))
 	for pattern, forMachines := range map[string]http.HandlerFunc{
 		"GET " + reportPath:   n.serveReport,
 		"GET " + usagePath:    n.serveUsage,
@@ -84,9 +83,9 @@ func (n *Node) handler() http.Handler {
 	if n.cfg.Services {
 		mux.Handle("POST "+router.HandoverPath, n.id.Require(http.HandlerFunc(n.router.ServeHandover)))
 	}
-	mux.Handle("GET "+transfer.Path, n.id.Require(friend.Of(n.units).Volumes()))
+	mux.Handle("GET "+transfer.Path, n.id.Require(n.units.Volumes()))
 	for _, method := range []string{"GET ", "POST ", "PUT "} {
-		mux.Handle(method+nodeparts.ImagesPath, n.id.Require(friend.Of(n.units).Images()))
+		mux.Handle(method+parts.ImagesPath, n.id.Require(n.units.Images()))
 	}
 	return mux
 }
@@ -105,7 +104,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	}
 	report := n.ownReport()
 	_, report.Warnings = diagnosis.Split(n.ownWarnings())
-	report.Conditions = friend.Of(n.agent()).Conditions(r.Context())
+	report.Conditions = n.units.Agent.Conditions(r.Context())
 	describeOS(r.Context(), &report)
 	report.Sites = n.router.Sites().Report(r.Context())
 	_ = json.NewEncoder(w).Encode(report)
@@ -116,7 +115,7 @@ func (n *Node) ownWarnings() []record.Finding {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
 	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings(), n.memory.findings())
-	for _, w := range friend.Of(n.agent()).WaitingAlone() {
+	for _, w := range n.units.Agent.WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text
 		w.Problem = false // the lost quorum is the problem
@@ -132,7 +131,7 @@ func (n *Node) ownReport() fullReport {
 		Details: diagnosis.Details{PID: os.Getpid(), Trusts: n.id.Machines(), MaxLevel: kv.MaxLevel},
 	}
 	n.mu.Unlock()
-	if last := friend.Of(n.units).LastOutdated(); !last.IsZero() {
+	if last := n.units.LastOutdated(); !last.IsZero() {
 		r.CurrentFor = new(time.Since(last))
 	}
 	r.MTU = n.probe.MTU()

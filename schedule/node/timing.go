@@ -170,7 +170,7 @@ func (n *Node) awaitOtherTiming(ctx context.Context, timing time.Duration) {
 // followTiming passes the timers to the agent and the engine. The store follows by itself.
 func (n *Node) followTiming(ctx context.Context) error {
 	n.withEachTiming(ctx, func(_ context.Context, t Timers) {
-		friend.Of(n.units).SetTimers(t.TTL, t.engineInterval())
+		n.units.SetTimers(t.TTL, t.engineInterval())
 		n.cfg.Logger.Info("timers in effect", "timing", t.Timing, "ttl", t.TTL, "dead-after", t.DeadAfter, "election-timeout", t.ElectionTimeout)
 	})
 	return nil

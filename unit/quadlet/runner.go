@@ -118,11 +118,11 @@ type Runner struct {
 
 type door = friend.Door[plumbing]
 
-// plumbing has the methods that only package schedule/fleet calls.
+// plumbing has the methods that only the parts of a machine call.
 type plumbing struct{ *Runner }
 
-// Images returns the images of the machine.
-func (r plumbing) Images() *images.Store { return r.store }
+// Images returns the images of the machine. The result is opaque: packages fleet and node use it.
+func (r *Runner) Images() *images.Store { return r.store }
 
 var _ interface {
 	unit.Runner

@@ -1,4 +1,4 @@
-// Package agentparts has the settings that only package fleet gives to an agent.
+// Package agentparts has the settings that only package parts gives to an agent.
 package agentparts
 
 import (
@@ -69,7 +69,7 @@ type Config struct {
 // AloneAfter is the time for which a starting agent waits for the store before it uses Config.StateFile.
 const AloneAfter = 10 * time.Second
 
-// Copier brings the volumes of a move to this machine. Package fleet has one.
+// Copier brings the volumes of a move to this machine. Package parts has one.
 type Copier interface {
 	// Copy only checks that a copy is possible while the move is preparing. While it is copying, Copy returns
 	// nil when all volumes are verified, on disk and in place. It calls report on the caller's goroutine.
@@ -79,7 +79,7 @@ type Copier interface {
 // ErrPoolBroken is the fault of all live data while its pool awaits a repair. No unit may run on that data.
 var ErrPoolBroken = errors.New("the pool is broken")
 
-// Pool keeps the volumes of the units with Copies= or Pool=auto, see [record.VolumeGroup]. Package fleet has one.
+// Pool keeps the volumes of the units with Copies= or Pool=auto, see [record.VolumeGroup]. Package parts has one.
 type Pool interface {
 	// Copier does the tasks for the moves of such volumes, and for all restores.
 	Copier

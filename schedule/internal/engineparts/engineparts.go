@@ -1,4 +1,4 @@
-// Package engineparts has the settings that only package fleet gives to an engine, and the counters that only package
+// Package engineparts has the settings that only package parts gives to an engine, and the counters that only package
 // enginemetrics reads.
 package engineparts
 

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"cmp"
@@ -32,7 +32,7 @@ const (
 )
 
 // keepImages runs until ctx ends.
-func (f *Fleet) keepImages(ctx context.Context) {
+func (f *Set) keepImages(ctx context.Context) {
 	var pausedUntil time.Time
 	for wait.Sleep(ctx, keeperInterval) == nil {
 		if err := f.makeRoom(ctx); err != nil && ctx.Err() == nil {
@@ -52,8 +52,8 @@ func (f *Fleet) keepImages(ctx context.Context) {
 }
 
 // makeRoom gives up the cache of builds before any image of a release.
-func (f *Fleet) makeRoom(ctx context.Context) error {
-	store := friend.Of(f.podman).Images()
+func (f *Set) makeRoom(ctx context.Context) error {
+	store := f.podman.Images()
 	if !store.IsDiskLow() {
 		return nil
 	}
@@ -61,7 +61,7 @@ func (f *Fleet) makeRoom(ctx context.Context) error {
 }
 
 // copyKeptImages gets the images of which this machine is a keeper. A low disk gets none that it may give up again.
-func (f *Fleet) copyKeptImages(ctx context.Context) (failures error) {
+func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
 	kept, err := f.cfg.records().KeptImages(ctx, &f.images)
 	if len(kept) == 0 || err != nil {
 		return err
@@ -70,7 +70,7 @@ func (f *Fleet) copyKeptImages(ctx context.Context) (failures error) {
 	if err != nil {
 		return err
 	}
-	store := friend.Of(f.podman).Images()
+	store := f.podman.Images()
 	var spare []string
 	for _, k := range kept {
 		rank := slices.IndexFunc(rankKeepers(machines, k.Image), f.isSelf)
@@ -99,7 +99,7 @@ func (f *Fleet) copyKeptImages(ctx context.Context) (failures error) {
 }
 
 // spareImages returns the IDs of the images that this machine may give up, in that order. The result is not nil.
-func (f *Fleet) spareImages(ctx context.Context) ([]string, error) {
+func (f *Set) spareImages(ctx context.Context) ([]string, error) {
 	spare, err := f.cfg.records().SpareImages(ctx, &f.images, f.cfg.Machine.ID)
 	ids := make([]string, len(spare))
 	for i, k := range spare {
@@ -109,7 +109,7 @@ func (f *Fleet) spareImages(ctx context.Context) ([]string, error) {
 }
 
 // reportLostImage records that a full disk has given up an image.
-func (f *Fleet) reportLostImage(ctx context.Context, id string) {
+func (f *Set) reportLostImage(ctx context.Context, id string) {
 	kept, _ := f.cfg.records().KeptImages(ctx, &f.images) // after an error, these are the last known ones
 	at := slices.IndexFunc(kept, func(k recordstore.KeptImage) bool { return k.ID == id })
 	if at < 0 {
@@ -118,13 +118,13 @@ func (f *Fleet) reportLostImage(ctx context.Context, id string) {
 	f.reportImage(ctx, fmt.Sprintf("has deleted its copy of %s: its disk is full", kept[at]))
 }
 
-func (f *Fleet) reportMendedImage(ctx context.Context, name string, damage error) {
+func (f *Set) reportMendedImage(ctx context.Context, name string, damage error) {
 	f.cfg.Logger.Warn("a damaged image is mended", "image", name, "damage", damage)
 	f.reportImage(ctx, "has fetched the image "+name+" again, because its files were damaged; check its disk unless it has lost power")
 }
 
 // reportImage records a sentence about this machine.
-func (f *Fleet) reportImage(ctx context.Context, text string) {
+func (f *Set) reportImage(ctx context.Context, text string) {
 	names, _ := f.cfg.records().Names(ctx) // without them, it is the short ID
 	e := record.Event{Kind: record.EventData, Machine: f.cfg.Machine.ID, MachineName: names.Of(f.cfg.Machine.ID)}
 	e.Text = e.MachineName + " " + text
@@ -161,7 +161,7 @@ func (f puller) CheckImages(ctx context.Context, u unit.Unit, images unit.Images
 }
 
 // whyNotInBackups returns "" if the backups have an image for any of its architectures.
-func (f *Fleet) whyNotInBackups(ctx context.Context, ids []string) string {
+func (f *Set) whyNotInBackups(ctx context.Context, ids []string) string {
 	err := imagearchive.ErrNoSource
 	for _, id := range ids {
 		if f.keeper != nil && errors.Is(err, imagearchive.ErrNoSource) {
@@ -178,7 +178,7 @@ func (f *Fleet) whyNotInBackups(ctx context.Context, ids []string) string {
 }
 
 // whyNotInRegistry pulls an image, and returns "" if that works, or if this machine cannot tell.
-func (f *Fleet) whyNotInRegistry(ctx context.Context, u unit.Unit, name string, image unit.Image) string {
+func (f *Set) whyNotInRegistry(ctx context.Context, u unit.Unit, name string, image unit.Image) string {
 	if len(image.IDs) > 0 && image.IDs[runtime.GOARCH] == "" {
 		return ""
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -16,27 +16,25 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/nodeparts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Images hands the images of this machine to the others, with GET and POST. PUT makes it get one from them.
 // It checks no credentials: serve it only behind mutual TLS.
-func (f plumbing) Images() http.Handler {
+func (f *Set) Images() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case f.podman == nil:
 			http.Error(w, "this machine has no images", http.StatusNotFound)
 		case r.Method != http.MethodPut:
-			friend.Of(f.podman).Images().ServeImage(w, r)
+			f.podman.Images().ServeImage(w, r)
 		default:
 			name, id := r.URL.Query().Get("name"), r.URL.Query().Get("id")
-			err := friend.Of(f.podman).Images().CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
+			err := f.podman.Images().CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
 			if err == nil {
-				_, err = friend.Of(f.podman).Images().HoldImage(r.Context(), name, id)
+				_, err = f.podman.Images().HoldImage(r.Context(), name, id)
 			}
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)) // the copy may have outlasted the server's
 			if err != nil {
@@ -47,7 +45,7 @@ func (f plumbing) Images() http.Handler {
 }
 
 // imageMachines returns the machines with Podman that this one can reach, and this one if it has Podman.
-func (f *Fleet) imageMachines(ctx context.Context) ([]record.Machine, error) {
+func (f *Set) imageMachines(ctx context.Context) ([]record.Machine, error) {
 	machines, err := f.cfg.records().Machines(ctx)
 	return slices.DeleteFunc(machines, func(m record.Machine) bool {
 		isReachable := m.Endpoint != "" || f.isSelf(m)
@@ -55,12 +53,12 @@ func (f *Fleet) imageMachines(ctx context.Context) ([]record.Machine, error) {
 	}), err
 }
 
-func (f *Fleet) isSelf(m record.Machine) bool { return m.ID == f.cfg.Machine.ID }
+func (f *Set) isSelf(m record.Machine) bool { return m.ID == f.cfg.Machine.ID }
 
-func (f *Fleet) peerURLs(ctx context.Context) (urls []string, _ error) {
+func (f *Set) peerURLs(ctx context.Context) (urls []string, _ error) {
 	machines, err := f.imageMachines(ctx)
 	for _, m := range slices.DeleteFunc(machines, f.isSelf) {
-		urls = append(urls, m.Endpoint+nodeparts.ImagesPath)
+		urls = append(urls, m.Endpoint+ImagesPath)
 	}
 	return urls, err
 }
@@ -74,11 +72,11 @@ func rankKeepers(machines []record.Machine, image unit.Image) []record.Machine {
 }
 
 // keepNewImage holds an image that this machine has just made, and hands it to a second machine.
-func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.Writer) (unit.Image, error) {
+func (f *Set) keepNewImage(ctx context.Context, name, id string, progress io.Writer) (unit.Image, error) {
 	if f.podman == nil {
 		return unit.Image{}, errors.New("this machine has no Podman")
 	}
-	image, err := friend.Of(f.podman).Images().HoldImage(ctx, name, id)
+	image, err := f.podman.Images().HoldImage(ctx, name, id)
 	if err != nil {
 		return image, err
 	}
@@ -89,13 +87,13 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.W
 }
 
 // hasImage reports whether any machine has the image with an ID.
-func (f *Fleet) hasImage(ctx context.Context, id string) bool {
-	return f.podman != nil && friend.Of(f.podman).Images().HasImage(ctx, id)
+func (f *Set) hasImage(ctx context.Context, id string) bool {
+	return f.podman != nil && f.podman.Images().HasImage(ctx, id)
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
 // It tries the keepers of the first image of an archive, because the images often share their base.
-func (f *Fleet) handOver(ctx context.Context, image, first unit.Image, progress io.Writer) (host string, _ error) {
+func (f *Set) handOver(ctx context.Context, image, first unit.Image, progress io.Writer) (host string, _ error) {
 	machines, err := f.imageMachines(ctx)
 	others := rankKeepers(slices.DeleteFunc(machines, f.isSelf), first)
 	if f.peers == nil && len(others) > 0 {
@@ -112,12 +110,12 @@ func (f *Fleet) handOver(ctx context.Context, image, first unit.Image, progress 
 	return "", err
 }
 
-func (f *Fleet) sendImage(ctx context.Context, m record.Machine, image unit.Image) error {
+func (f *Set) sendImage(ctx context.Context, m record.Machine, image unit.Image) error {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
 	for _, id := range image.IDs {
 		query := url.Values{"name": {image.Repository}, "id": {id}}
-		req, err := http.NewRequestWithContext(ctx, http.MethodPut, m.Endpoint+nodeparts.ImagesPath+"?"+query.Encode(), nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, m.Endpoint+ImagesPath+"?"+query.Encode(), nil)
 		if err != nil {
 			return err
 		}
@@ -135,7 +133,7 @@ func (f *Fleet) sendImage(ctx context.Context, m record.Machine, image unit.Imag
 }
 
 // imageLoader is the api.ImageLoader of a machine. Without Podman, it passes an archive on.
-type imageLoader struct{ *Fleet }
+type imageLoader struct{ *Set }
 
 func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.LoadImageOptions) ([]api.LoadResult, error) {
 	machines, err := f.imageMachines(ctx)
@@ -146,7 +144,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	if f.podman == nil || self < 0 {
 		return f.passOn(ctx, slices.DeleteFunc(machines, f.isSelf), archive, o)
 	}
-	images, err := friend.Of(f.podman).Images().LoadImages(ctx, archive)
+	images, err := f.podman.Images().LoadImages(ctx, archive)
 	if err != nil {
 		return nil, err
 	}

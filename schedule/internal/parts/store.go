@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // CheckStoreAccess returns an error if a control group belongs to a container that may not use the store, see
 // [unit.StoreAccess]. With another Runner than that of package quadlet, it refuses all containers.
-func (f plumbing) CheckStoreAccess(ctx context.Context, cgroup string) error {
+func (f *Set) CheckStoreAccess(ctx context.Context, cgroup string) error {
 	if f.podman != nil {
 		return friend.Of(f.podman).CheckStoreAccess(ctx, cgroup)
 	}

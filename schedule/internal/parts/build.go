@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"cmp"
@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/buildcontext"
-	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
@@ -28,12 +27,12 @@ const buildSweepInterval = time.Hour
 
 // builder is the backend.Builder of a machine. It passes a build on if another machine suits it better.
 type builder struct {
-	*Fleet
+	*Set
 }
 
 // newBuilder returns nil if a built image could not reach the other machines, or could not be recorded.
-func (f *Fleet) newBuilder() backend.Builder {
-	if f.podman != nil && f.cfg.Node.ShareImages && f.cfg.Node.BuildStore != nil {
+func (f *Set) newBuilder() backend.Builder {
+	if f.podman != nil && f.node.ShareImages && f.node.BuildStore != nil {
 		return builder{f}
 	}
 	return nil
@@ -93,7 +92,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
 	o := podmanhost.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
-	id, err := friend.Of(f.podman).Images().Build(ctx, b, o)
+	id, err := f.podman.Images().Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
@@ -107,7 +106,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	if b.Source == "" {
 		return image, nil
 	}
-	return image, builds.AddSource(ctx, f.cfg.Node.BuildStore, id, b.Source)
+	return image, builds.AddSource(ctx, f.node.BuildStore, id, b.Source)
 }
 
 // withLoadedBases gets the loaded images that a Dockerfile names. It returns the flags of the build, and one for each of them.
@@ -130,7 +129,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 			return nil, fmt.Errorf("the loaded base %s is not for %s: add that architecture with fleetctl image load --add", name, b.Arch)
 		}
 		base.IDs = map[string]string{b.Arch: id}
-		if err := friend.Of(f.podman).Images().CopyImage(ctx, base); err != nil {
+		if err := f.podman.Images().CopyImage(ctx, base); err != nil {
 			return nil, fmt.Errorf("get the loaded base %s: %w", name, err)
 		}
 		flags = append(flags, prefix+"container-image://"+id)
@@ -141,7 +140,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {
 	all := map[string][]string{}
 	for _, id := range ids {
-		sources, err := builds.Sources(ctx, f.cfg.Node.BuildStore, id)
+		sources, err := builds.Sources(ctx, f.node.BuildStore, id)
 		if err != nil {
 			return nil, err
 		}
@@ -153,9 +152,9 @@ func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]s
 }
 
 // sweepBuilds removes old build caches and records until ctx ends.
-func (f *Fleet) sweepBuilds(ctx context.Context) error {
+func (f *Set) sweepBuilds(ctx context.Context) error {
 	for ok := f.podman != nil; ok; {
-		if err := friend.Of(f.podman).Images().SweepBuilds(ctx); err != nil && ctx.Err() == nil {
+		if err := f.podman.Images().SweepBuilds(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
 		}
 		f.collectBuilds(ctx)
@@ -180,8 +179,8 @@ func (h *headedWriter) Write(p []byte) (int, error) {
 	return h.w.Write(p)
 }
 
-func (f *Fleet) collectBuilds(ctx context.Context) {
-	if f.cfg.Node.BuildStore == nil {
+func (f *Set) collectBuilds(ctx context.Context) {
+	if f.node.BuildStore == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -190,7 +189,7 @@ func (f *Fleet) collectBuilds(ctx context.Context) {
 		kept, err := f.cfg.records().KeptImages(ctx, &f.images)
 		return recordstore.ImagesOf(kept), err
 	}
-	if err := builds.Collect(ctx, f.cfg.Node.BuildStore, needed); err != nil {
+	if err := builds.Collect(ctx, f.node.BuildStore, needed); err != nil {
 		f.cfg.Logger.Debug("failed to delete the old records of builds, retrying", "err", err)
 	}
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -42,14 +42,14 @@ func (c *commandCounts) add(name string, n int) int {
 }
 
 // endCommand destroys a one-off unit after its last command.
-func (f *Fleet) endCommand(ctx context.Context, name string) {
+func (f *Set) endCommand(ctx context.Context, name string) {
 	if f.commands.add(name, -1) == 0 && composefile.MayBeOneOff(name) {
 		f.destroyOneOff(context.WithoutCancel(ctx), name)
 	}
 }
 
 // sweepOneOffs destroys the one-off units whose client has gone before its command, or with the last daemon.
-func (f *Fleet) sweepOneOffs(ctx context.Context) {
+func (f *Set) sweepOneOffs(ctx context.Context) {
 	var idle map[string]time.Time
 	for wait.Sleep(ctx, wait.UntilBeat(oneOffWait/2)) == nil {
 		states, _ := f.cfg.Runner.States(ctx) // the agent reports the error
@@ -73,7 +73,7 @@ func (f *Fleet) sweepOneOffs(ctx context.Context) {
 }
 
 // destroyOneOff leaves other units alone. After a failure, sweepOneOffs tries again.
-func (f *Fleet) destroyOneOff(ctx context.Context, name string) {
+func (f *Set) destroyOneOff(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, oneOffTimeout)
 	defer cancel()
 	u, err := f.cfg.records().Unit(ctx, name)

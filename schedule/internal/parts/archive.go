@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -8,7 +8,7 @@ import (
 )
 
 // archiver is the backend.VolumeArchiver of a machine. It passes the volumes of other machines on to their API.
-type archiver struct{ *Fleet }
+type archiver struct{ *Set }
 
 func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.Writer) error {
 	if machine == f.cfg.Machine.ID {

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 const deployedLimit = 5 * time.Second
 
 // deploys finds the deploys of units in their rollouts and releases.
-type deploys struct{ *Fleet }
+type deploys struct{ *Set }
 
 // Deployed implements [unit.Deploys].
 func (f deploys) Deployed(ctx context.Context, name string) *unit.File {

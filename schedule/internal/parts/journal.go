@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // Journal implements [api.JournalSource] for all machines. It asks the API of the machine that has the
 // journal.
-func (f *Fleet) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+func (f *Set) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	if machine == f.cfg.Machine.ID {
 		return f.cfg.Runner.Journal(ctx, name, opts)
 	}

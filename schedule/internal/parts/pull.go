@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 const pullLimit = time.Hour
 
 // puller is the source of images for the API and the engine.
-type puller struct{ *Fleet }
+type puller struct{ *Set }
 
 // PullImages gets the latest images of a unit on the given machine, which will need them. If that machine is
 // down or has no API for others, it takes this machine, or any with Podman.

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // Usage implements [unit.Meter] for the units on this machine. It needs no store. If Config.Runner is no
 // Meter, the error is [errors.ErrUnsupported].
-func (f *Fleet) Usage(ctx context.Context) (map[string]unit.Usage, error) {
+func (f *Set) Usage(ctx context.Context) (map[string]unit.Usage, error) {
 	if meter, ok := f.cfg.Runner.(unit.Meter); ok {
 		return meter.Usage(ctx)
 	}

@@ -1,5 +1,6 @@
-// Package nodeparts has the settings that only package node gives to package fleet.
-package nodeparts
+//go:build linux
+
+package parts
 
 import (
 	"context"
@@ -15,9 +16,9 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Config connects the agent, the engine and the API with the other parts of a node. All fields are optional.
-type Config struct {
-	// Agent is for the agent. Package fleet sets the fields for the Runner, the volumes and the Confinement, and adds
+// NodeConfig connects the agent, the engine and the API with the other parts of a node. All fields are optional.
+type NodeConfig struct {
+	// Agent is for the agent. Open sets the fields for the Runner, the volumes and the Confinement, and adds
 	// its own facts and conditions.
 	Agent agentparts.Config
 	// DisableAgent keeps this machine out of the registry, so it runs no units.
@@ -33,21 +34,21 @@ type Config struct {
 	// Default: each machine builds the images of its units at their start.
 	BuildStore kv.Store
 	// Pool keeps the volumes of units with Copies=. The node must also call RunPool. Default: such units fail to load.
-	Pool *Pool
+	Pool *PoolConfig
 	// Visits lets a rollout fail if it breaks a site with Host=.
 	Visits sitecheck.VisitSource
 	// Findings adds the findings of the node to the status of the API.
 	Findings backend.FindingSource
 	// RetryOrders is the field of [backend.Sources].
 	RetryOrders func(ctx context.Context, hosts []string) error
-	// Outdated is like the field of [backend.Sources], for the other machines. Package fleet adds this machine.
+	// Outdated is like the field of [backend.Sources], for the other machines. Open adds this machine.
 	Outdated outdated.Source
 }
 
-// Pool turns on the options Copies= and Failover=. It needs root, the default Runner and MoveVolumes.
+// PoolConfig turns on the options Copies= and Failover=. It needs root, the default Runner and MoveVolumes.
 // All fields but Interval are required.
-type Pool struct {
-	// Dir is the pool. Unless it is on btrfs, package fleet mounts the image Dir.img there. CacheDir is for backups.
+type PoolConfig struct {
+	// Dir is the pool. Unless it is on btrfs, Open mounts the image Dir.img there. CacheDir is for backups.
 	Dir, CacheDir string
 	// Interval is the time between two copies of data that changes. Default: 30 s.
 	Interval time.Duration

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -29,19 +29,19 @@ import (
 // growInterval is the longest time between two looks at the free space of the pool.
 const growInterval = 5 * time.Second
 
-func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error {
-	cfg := f.cfg
-	if f.podman == nil || !cfg.Node.MoveVolumes {
+func (f *Set) openPool(ctx context.Context, transport http.RoundTripper) error {
+	cfg, nodeFacts := f.cfg, f.node.Agent.Facts
+	if f.podman == nil || !f.node.MoveVolumes {
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
-	f.pool = &pool.Pool{Dir: cfg.Node.Pool.Dir}
-	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Node.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
+	f.pool = &pool.Pool{Dir: f.node.Pool.Dir}
+	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(f.node.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: friend.Of(f.podman)}
 	disk.Boot = &transfer.Boot{Pool: f.pool, UnitDir: "/etc/systemd/system", Logger: cfg.Logger}
 	f.keeper = copies.New(copies.Config{
 		Registry: cfg.records(), Machine: cfg.Machine, Runner: f.podman, Disk: disk, Podman: friend.Of(f.podman),
-		Transport: transport, Answers: answers, Interval: cfg.Node.Pool.Interval, Logger: cfg.Logger,
+		Transport: transport, Answers: answers, Interval: f.node.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
-			r.CacheDir = filepath.Join(cfg.Node.Pool.CacheDir, "restic")
+			r.CacheDir = filepath.Join(f.node.Pool.CacheDir, "restic")
 			r.ClocksAgree = func(ctx context.Context) bool {
 				now, err := cfg.records().AgreedTime(ctx)
 				return err == nil && now.IsUnanimous
@@ -49,11 +49,11 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 			return r
 		},
 	})
-	friend.Of(f.podman).Images().UseBackups(f.keeper.ReadImage)
-	f.cfg.Node.Agent.Facts = func(ctx context.Context) map[string]string {
+	f.podman.Images().UseBackups(f.keeper.ReadImage)
+	f.node.Agent.Facts = func(ctx context.Context) map[string]string {
 		facts := maps.Collect(maps.All(cfg.Machine.Facts))
-		if cfg.Node.Agent.Facts != nil {
-			facts = maps.Collect(maps.All(cfg.Node.Agent.Facts(ctx)))
+		if nodeFacts != nil {
+			facts = maps.Collect(maps.All(nodeFacts(ctx)))
 		}
 		var missing pool.MissingError
 		if errors.As(f.pool.Check(), &missing) {
@@ -83,9 +83,9 @@ func answers(ctx context.Context, endpoint string) bool {
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// RunPool keeps the copies and backups of Config.Node.Pool until ctx ends. It resizes and repairs the pool at once, and begins all
+// RunPool keeps the copies and backups of NodeConfig.Pool until ctx ends. It resizes and repairs the pool at once, and begins all
 // other work when ready returns nil.
-func (f plumbing) RunPool(ctx context.Context, ready func() error) {
+func (f *Set) RunPool(ctx context.Context, ready func() error) {
 	var growing sync.WaitGroup
 	defer growing.Wait()
 	growing.Go(func() {
@@ -108,15 +108,15 @@ func (f plumbing) RunPool(ctx context.Context, ready func() error) {
 			}
 		}
 	})
-	store := copies.Store{Dir: filepath.Join(f.cfg.Node.Pool.CacheDir, "store"), Write: f.cfg.Node.Pool.WriteStore, Version: f.cfg.Node.Pool.StoreVersion}
-	store.ExportImage = friend.Of(f.podman).Images().Export
+	store := copies.Store{Dir: filepath.Join(f.node.Pool.CacheDir, "store"), Write: f.node.Pool.WriteStore, Version: f.node.Pool.StoreVersion}
+	store.ExportImage = f.podman.Images().Export
 	if wait.Until(ctx, ready) == nil {
 		_ = wait.Until(ctx, func() error { return f.keeper.Run(ctx, store) }) // the agent logs an outage of the store
 	}
 }
 
 // groupOf returns the ID of the group that has a volume of this machine, or "".
-func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
+func (f *Set) groupOf(ctx context.Context, volume string) (string, error) {
 	if f.keeper == nil {
 		return "", nil
 	}
@@ -125,7 +125,7 @@ func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
 }
 
 // backupLister implements backend.BackupSource.
-type backupLister struct{ *Fleet }
+type backupLister struct{ *Set }
 
 func (f backupLister) Backups(ctx context.Context, g record.VolumeGroup) ([]record.RecoveryPoint, error) {
 	if f.keeper == nil {
@@ -134,8 +134,8 @@ func (f backupLister) Backups(ctx context.Context, g record.VolumeGroup) ([]reco
 	return f.keeper.BackupPoints(ctx, g)
 }
 
-// sizeSource returns nil without Config.Node.Pool.
-func (f *Fleet) sizeSource() backend.SizeSource {
+// sizeSource returns nil without NodeConfig.Pool.
+func (f *Set) sizeSource() backend.SizeSource {
 	if f.keeper == nil {
 		return nil
 	}

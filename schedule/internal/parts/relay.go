@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -22,7 +22,7 @@ type relays struct {
 }
 
 // client returns the client for another machine. The caller must not close it.
-func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
+func (f *Set) client(ctx context.Context, id string) (*api.Client, error) {
 	machines, err := f.cfg.records().Machines(ctx)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,6 @@
 //go:build linux
 
-package fleet
+package parts
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 )
 
 // executor is the api.Executor of a machine. It passes the commands for other machines on to their API.
-type executor struct{ *Fleet }
+type executor struct{ *Set }
 
 func (f executor) Exec(ctx context.Context, machine, name string, e api.Exec) (status int, err error) {
 	if machine == f.cfg.Machine.ID {
