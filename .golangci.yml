@@ -126,9 +126,9 @@ linters:
           allow:
             - $gostd
             - github.com/strakeproject/strake/internal/level$
-            - github.com/strakeproject/strake/internal/plaintext$
+            - github.com/strakeproject/strake/internal/usertext$
             - github.com/strakeproject/strake/internal/renewal$
-            - github.com/strakeproject/strake/internal/spelling$
+            - github.com/strakeproject/strake/internal/usertext$
             - github.com/strakeproject/strake/internal/wait$
             - github.com/strakeproject/strake/kv
             - github.com/strakeproject/strake/schedule

@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/internal/yamllimit"
 )
 
@@ -534,7 +534,7 @@ func (d *decoder) suggest(path, key string, fields []field) string {
 	for _, f := range fields {
 		known = append(known, f.key)
 	}
-	meant := spelling.Suggest(key, known)
+	meant := usertext.Suggest(key, known)
 	switch {
 	case meant != "":
 		return `did you mean "` + meant + `"?`

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // UserData is the content of a machine's user-data.
@@ -46,7 +46,7 @@ func Read(data []byte, a Addresses) (*UserData, error) {
 		case userdata.KindScript:
 			// Only the first line decides, because a script with LF may contain binary data.
 			if first, _, _ := strings.Cut(text, "\n"); strings.Contains(first, "\r") {
-				text = plaintext.UnixLines(text)
+				text = usertext.UnixLines(text)
 			}
 			u.Scripts = append(u.Scripts, text)
 		default:

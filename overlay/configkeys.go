@@ -51,7 +51,7 @@ func unknownKeys(data []byte, prefix string, known []string) (warnings []string)
 	return warnings
 }
 
-// editDistance returns the Levenshtein distance. Unlike spelling.Suggest, it counts a swap as two edits.
+// editDistance returns the Levenshtein distance. Unlike usertext.Suggest, it counts a swap as two edits.
 func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

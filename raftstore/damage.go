@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/strakeproject/strake/internal/cause"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -207,7 +207,7 @@ type mark struct {
 func (n *Node) condemn(reason error) {
 	n.fail(reason) // first, because the disk may hang
 	n.checks.marked.Do(func() {
-		proof := cause.Innermost(reason, ErrCorrupt)
+		proof := flagtext.Innermost(reason, ErrCorrupt)
 		content, _ := json.Marshal(mark{Time: n.cfg.Now().UTC(), Reason: proof.Error()}) // cannot fail for this type
 		if err := n.cfg.FS.WriteFile(filepath.Join(n.cfg.Dir, markFile), content); err != nil {
 			n.log.Error("raftstore: failed to mark the data directory as corrupt", "err", err)

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/ports"
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // reservedPorts yields the ports that a unit reserves on its machine: Ports and Given.
@@ -34,9 +34,9 @@ func (u *Unit) sharesPort(v *Unit) bool {
 }
 
 // takenPorts returns those of the unit's Ports that are in use on one of the nodes.
-func (u *unit) takenPorts(t ports.Table, nodes []*node) (taken []string) {
+func (u *unit) takenPorts(t nodeset.PortTable, nodes []*node) (taken []string) {
 	for _, p := range u.Ports {
-		isTaken := func(nd *node) bool { return t[ports.Port(p)].On(nd.index) > 0 }
+		isTaken := func(nd *node) bool { return t[nodeset.Port(p)].On(nd.index) > 0 }
 		if slices.ContainsFunc(nodes, isTaken) && !slices.Contains(taken, p.String()) {
 			taken = append(taken, p.String())
 		}
@@ -45,13 +45,13 @@ func (u *unit) takenPorts(t ports.Table, nodes []*node) (taken []string) {
 }
 
 // rangeSize returns the number of ports in the machine's range.
-func (m *Machine) rangeSize() int { return ports.Range(m.PortRange).Size() }
+func (m *Machine) rangeSize() int { return nodeset.PortRange(m.PortRange).Size() }
 
 // rangeUse returns how many ports of the machine's range a unit needs.
 func (m *Machine) rangeUse(u *Unit) int {
 	n := u.DynamicPorts
 	for i, p := range u.Ports {
-		if ports.Range(m.PortRange).Has(p.Number) && !slices.Contains(u.Ports[:i], p) {
+		if nodeset.PortRange(m.PortRange).Has(p.Number) && !slices.Contains(u.Ports[:i], p) {
 			n++
 		}
 	}
@@ -59,9 +59,9 @@ func (m *Machine) rangeUse(u *Unit) int {
 }
 
 // countPorts reserves the ports of a unit on a node. If n is -1, it frees the ports.
-func (u *unit) countPorts(t ports.Table, nd *node, n int) {
+func (u *unit) countPorts(t nodeset.PortTable, nd *node, n int) {
 	for p := range u.reservedPorts {
-		t.Add(ports.Port(p), nd.index, n)
+		t.Add(nodeset.Port(p), nd.index, n)
 	}
 	nd.rangeUsed += n * nd.rangeUse(u.Unit)
 	nd.dynamicPorts += n * u.DynamicPorts
@@ -84,7 +84,7 @@ func (nd *node) rangeShortage(joining []*unit) int {
 // choosePorts returns dynamic ports for a unit on a node: the lowest free ports of the
 // PortRange. It also avoids the ports of the units in group, because they are placed
 // together with the unit.
-func (u *unit) choosePorts(t ports.Table, nd *node, group []*unit) []uint16 {
+func (u *unit) choosePorts(t nodeset.PortTable, nd *node, group []*unit) []uint16 {
 	if u.move != nil && u.move.from == nd.ID {
 		return u.move.ports // the unit stays after all, and keeps its ports
 	}
@@ -105,7 +105,7 @@ func (u *unit) choosePorts(t ports.Table, nd *node, group []*unit) []uint16 {
 
 // keepsPorts reports whether the dynamic ports that a unit had on a node are still free, so that the
 // unit can return there. It is always true for a node that the unit does not come from.
-func (u *unit) keepsPorts(t ports.Table, nd *node) bool {
+func (u *unit) keepsPorts(t nodeset.PortTable, nd *node) bool {
 	given := u.Given
 	if u.move != nil && u.move.from == nd.ID {
 		given = u.move.ports

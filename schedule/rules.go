@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/nodeset"
-	"github.com/strakeproject/strake/schedule/internal/ports"
 )
 
 // rule is a reason why a machine may refuse a unit. Placement, eviction, Check and
@@ -284,7 +283,7 @@ func filterPorts(s *state, u *unit, group []*unit, nodes nodeset.Set) {
 		return
 	}
 	for _, p := range u.Ports {
-		s.ports[ports.Port(p)].RemoveFrom(nodes)
+		s.ports[nodeset.Port(p)].RemoveFrom(nodes)
 	}
 	for i := range nodes.All {
 		nd := s.nodes[i]

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/nodeset"
-	"github.com/strakeproject/strake/schedule/internal/ports"
 	"github.com/strakeproject/strake/schedule/internal/spread"
 )
 
@@ -42,7 +41,7 @@ type state struct {
 	selectors map[string]*selector
 	recent    [2]*unit // the last two units set; a similar unit reuses their derived data
 	patterns  [3]patternIndex
-	ports     ports.Table
+	ports     nodeset.PortTable
 	groups    map[string]*spreadGroup
 	topology  spread.Topology
 
@@ -124,7 +123,7 @@ func newState() *state {
 		machines:     map[string]*node{},
 		units:        map[string]*unit{},
 		selectors:    map[string]*selector{},
-		ports:        ports.Table{},
+		ports:        nodeset.PortTable{},
 		groups:       map[string]*spreadGroup{},
 		retryVersion: 1,
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -367,7 +367,7 @@ func (r *optionReader) checkKeys() {
 			continue
 		}
 		text := fmt.Sprintf("unrecognized requirement in [%s] section: %q", fleetSection, o.Name)
-		if meant := spelling.Suggest(o.Name, known); meant != "" {
+		if meant := usertext.Suggest(o.Name, known); meant != "" {
 			text += fmt.Sprintf(", did you mean %q?", meant)
 		}
 		r.warn(o.Name, r.file.Line(i), text)

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // Read parses a unit file or drop-in that a user has written for the unit with the given name. It
@@ -17,7 +17,7 @@ import (
 // The warnings name lines that have no effect. An error is a [*ParseError]. [Parse] keeps the rules
 // of fleet 1.0, because the hashes of stored files depend on them.
 func Read(name string, text []byte) (*File, []Warning, error) {
-	rest := plaintext.Normalize(string(text))
+	rest := usertext.Normalize(string(text))
 	if strings.HasPrefix(rest, "\xff\xfe") || strings.HasPrefix(rest, "\xfe\xff") {
 		return nil, nil, &ParseError{Line: 1, Reason: "the file is in UTF-16: save it as UTF-8"}
 	}

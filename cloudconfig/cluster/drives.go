@@ -22,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/datasource"
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // DrivesConfig configures WriteDrives. Template and Size are required.
@@ -150,7 +150,7 @@ func readKeys(name string) ([]string, error) {
 		return nil, err
 	}
 	var keys []string
-	for i, line := range bytes.Split([]byte(plaintext.TrimBOM(string(text))), []byte("\n")) {
+	for i, line := range bytes.Split([]byte(usertext.TrimBOM(string(text))), []byte("\n")) {
 		switch key := string(bytes.TrimSpace(line)); {
 		case key == "" || strings.HasPrefix(key, "#"):
 		case len(cloudconfig.Validate(fmt.Appendf(nil, "#cloud-config\nssh_authorized_keys: %q\n", key))) == 0:

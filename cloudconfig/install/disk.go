@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -193,7 +193,7 @@ func (in *installer) checkOtherDisks(ctx context.Context, d *disk, image *table)
 	if d.sys == "" {
 		return nil
 	}
-	prefix := release.Name(image.version(), "") // of /usr and its hash tree
+	prefix := oschannel.Name(image.version(), "") // of /usr and its hash tree
 	for _, sys := range glob(filepath.Join(in.Root, "sys/block"), "*") {
 		name := filepath.Base(sys)
 		virtual, pathOfTarget := glob(sys, "device") == nil, glob(d.sys, "slaves/"+name) != nil

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"unicode/utf16"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 const (
@@ -121,7 +121,7 @@ func (t *table) checkLayout() error {
 		}
 	}
 	if t.version() == "" || roots != 1 {
-		return fmt.Errorf("it needs a partition named %s, and one named %s", release.Name("VERSION", ""), rootName)
+		return fmt.Errorf("it needs a partition named %s, and one named %s", oschannel.Name("VERSION", ""), rootName)
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (t *table) checkLayout() error {
 // version returns the version in the name of the first /usr partition, or "".
 func (t *table) version() string {
 	for _, p := range t.partitions {
-		if v, ok := strings.CutPrefix(p.name, release.Name("", "")); ok && release.CheckVersion(v) == nil {
+		if v, ok := strings.CutPrefix(p.name, oschannel.Name("", "")); ok && oschannel.CheckVersion(v) == nil {
 			return v
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // Config describes an installation. Only Device is required.
@@ -157,12 +157,12 @@ func newInstaller(cfg Config) (*installer, error) {
 	if cfg.Progress == nil {
 		cfg.Progress = func(Stage, int64, int64) {}
 	}
-	server, group, err := release.Configured(cfg.Root)
+	server, group, err := oschannel.Configured(cfg.Root)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Version == "" && cfg.Channel == "" && cfg.Image == "" && release.IsImage(cfg.Root) {
-		if cfg.Version, _, err = release.Running(cfg.Root); err != nil {
+	if cfg.Version == "" && cfg.Channel == "" && cfg.Image == "" && oschannel.IsImage(cfg.Root) {
+		if cfg.Version, _, err = oschannel.Running(cfg.Root); err != nil {
 			return nil, err
 		}
 	}
@@ -170,12 +170,12 @@ func newInstaller(cfg Config) (*installer, error) {
 		cfg.Version = ""
 	}
 	if cfg.Version != "" {
-		if err := release.CheckVersion(cfg.Version); err != nil {
+		if err := oschannel.CheckVersion(cfg.Version); err != nil {
 			return nil, err
 		}
 	}
 	cfg.Channel = cmp.Or(cfg.Channel, group)
-	if err := release.CheckChannel(cfg.Channel); err != nil {
+	if err := oschannel.CheckChannel(cfg.Channel); err != nil {
 		return nil, err
 	}
 	if cfg.BaseURL == "" && cfg.Image == "" {
@@ -217,14 +217,14 @@ func (in *installer) openSource(ctx context.Context, d *disk) (*os.File, error) 
 		return os.Open(in.Image)
 	}
 	const suffix = ".img.zst"
-	channel := release.Channel{URL: in.BaseURL, Keyring: in.Keyring}
+	channel := oschannel.Channel{URL: in.BaseURL, Keyring: in.Keyring}
 	list, err := channel.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	newest := list.Newest(suffix)
 	in.Version = cmp.Or(in.Version, newest)
-	name := release.Name(in.Version, suffix)
+	name := oschannel.Name(in.Version, suffix)
 	switch {
 	case newest == "":
 		return nil, errors.New("the channel has no disk image")

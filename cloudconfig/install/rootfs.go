@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"unicode"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // file is a regular file for the partition ROOT.
@@ -34,7 +34,7 @@ func (in *installer) rootFiles() (map[string]file, error) {
 	}
 	// All channels publish the same bytes, so the image cannot know its channel.
 	group := file{content: []byte("GROUP=" + in.Channel + "\n"), mode: 0o644}
-	files := map[string]file{"/etc/coreos/update.conf": group, "/" + release.InstallFile: group}
+	files := map[string]file{"/etc/coreos/update.conf": group, "/" + oschannel.InstallFile: group}
 	if len(in.UserData) > 0 {
 		files["/var/lib/coreos-install/user_data"] = file{content: in.UserData, mode: 0o600}
 	}
@@ -80,7 +80,7 @@ func (in *installer) readNetwork(dir string, files map[string]file) error {
 			return fmt.Errorf("%s is not a regular file", source)
 		}
 		f := file{mode: info.Mode().Perm()}
-		if owner := info.Sys().(*syscall.Stat_t); release.IsImage(in.Root) { // other systems have other IDs
+		if owner := info.Sys().(*syscall.Stat_t); oschannel.IsImage(in.Root) { // other systems have other IDs
 			f.uid, f.gid = owner.Uid, owner.Gid
 		} else if f.mode&0o004 == 0 {
 			in.Logger.Warn("only root can read the copy: give it to the group systemd-network on the new machine", "file", target)

@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // Machine is a machine to install.
@@ -53,7 +53,7 @@ func ReadList(path string) ([]Machine, error) {
 	if bytes.IndexByte(data, 0) >= 0 {
 		return nil, fmt.Errorf("%s: the file is not plain text: save it as UTF-8", path)
 	}
-	text := strings.ReplaceAll(plaintext.UnixLines(string(data)), "\ufeff", "") // joined files have a mark in the middle
+	text := strings.ReplaceAll(usertext.UnixLines(string(data)), "\ufeff", "") // joined files have a mark in the middle
 	var machines []Machine
 	var errs []error
 	for i, line := range strings.Split(text, "\n") {

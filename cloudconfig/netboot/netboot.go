@@ -22,8 +22,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/httpserver"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/sockets"
 )
 
 const (
@@ -75,7 +75,7 @@ type Server struct {
 	log          *slog.Logger
 	mux          *http.ServeMux
 	machines     map[string]*machine // by id
-	channel      release.Channel
+	channel      oschannel.Channel
 	updateServer string // the server for installed machines; empty if they cannot reach ours
 	running      string // the version of this machine; empty if it is not the image
 	dnsmasq      string // the configuration of dnsmasq
@@ -103,13 +103,13 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 		err = errors.Join(err, errors.New("netboot: Config.Dir is required"))
 	}
 	if cfg.Version != "" {
-		err = errors.Join(err, release.CheckVersion(cfg.Version))
+		err = errors.Join(err, oschannel.CheckVersion(cfg.Version))
 	}
 	if err == nil && cfg.Dnsmasq != "" {
 		s.dnsmasq, err = cfg.Dnsmasq.Config(cfg.Addr)
 	}
-	if err == nil && release.IsImage(cfg.Root) {
-		s.running, _, err = release.Running(cfg.Root)
+	if err == nil && oschannel.IsImage(cfg.Root) {
+		s.running, _, err = oschannel.Running(cfg.Root)
 	}
 	if err != nil {
 		return nil, err
@@ -170,7 +170,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.mux.Serve
 // when ctx ends, and an error if dnsmasq ends.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return httpserver.Serve(ctx, l, s) })
+	group.Go(func() error { return sockets.ServeHTTP(ctx, l, s) })
 	if s.cfg.Dnsmasq != "" {
 		group.Go(func() error { return s.runDnsmasq(ctx) })
 	}
@@ -245,7 +245,7 @@ func (s *Server) serveScript(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	m.log.Info("booting the live system", "version", version)
-	files := s.releaseURL() + "/" + release.Name(version, "")
+	files := s.releaseURL() + "/" + oschannel.Name(version, "")
 	// Older versions of iPXE hand over the initrd only through the parameter initrd=.
 	s.send(w, r, fmt.Appendf(nil, "#!ipxe\nimgfree\nkernel %s initrd=initrd cloud-config-url=%s/live/%s %s\ninitrd --name initrd %s\nboot\n",
 		files+kernelFile, s.machineURL(m), version, args, files+initrdFile))
@@ -323,7 +323,7 @@ func (s *Server) forMachine(serve func(*http.Request, *machine) ([]byte, error))
 // serveLiveConfig also serves a machine that is done. Without a config, it would stay in the live system.
 func (s *Server) serveLiveConfig(r *http.Request, m *machine) ([]byte, error) {
 	version := r.PathValue("version")
-	if err := release.CheckVersion(version); err != nil {
+	if err := oschannel.CheckVersion(version); err != nil {
 		return nil, refusal{http.StatusBadRequest, err}
 	}
 	m.log.Info("the live system has started", "client", r.RemoteAddr)

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // The suffixes of the files of a version.
@@ -47,7 +47,7 @@ func checkKernelArgs(args string) error {
 
 // selectChannel sets the defaults of Server and Channel from update.conf.
 func (s *Server) selectChannel() error {
-	server, group, err := release.Configured(s.cfg.Root)
+	server, group, err := oschannel.Configured(s.cfg.Root)
 	if err != nil {
 		return err
 	}
@@ -55,10 +55,10 @@ func (s *Server) selectChannel() error {
 	if server == "" || server == "disabled" {
 		return errors.New("no server: name the URL or the folder that has the channels")
 	}
-	if err := release.CheckChannel(s.cfg.Channel); err != nil {
+	if err := oschannel.CheckChannel(s.cfg.Channel); err != nil {
 		return err
 	}
-	s.channel = release.Channel{URL: strings.TrimRight(server, "/") + "/" + s.cfg.Channel, Keyring: s.cfg.Keyring}
+	s.channel = oschannel.Channel{URL: strings.TrimRight(server, "/") + "/" + s.cfg.Channel, Keyring: s.cfg.Keyring}
 	if u, err := url.Parse(server); err == nil && !s.channel.IsFolder() {
 		if ip, _ := netip.ParseAddr(u.Hostname()); !ip.IsLoopback() && u.Hostname() != "localhost" {
 			s.updateServer = u.String()
@@ -74,18 +74,18 @@ func (s *Server) selectVersion(ctx context.Context) (version, args string, err e
 		return "", "", err
 	}
 	version = s.cfg.Version
-	if version == "" && list[release.Name(s.running, initrdFile)] != "" {
+	if version == "" && list[oschannel.Name(s.running, initrdFile)] != "" {
 		version = s.running
 	}
 	if version = cmp.Or(version, list.Newest(initrdFile)); version == "" {
 		return "", "", fmt.Errorf("the channel %s has no version for network boot", s.cfg.Channel)
 	}
 	for _, suffix := range []string{kernelFile, initrdFile, cmdlineFile, imageFile} {
-		if name := release.Name(version, suffix); list[name] == "" {
+		if name := oschannel.Name(version, suffix); list[name] == "" {
 			return "", "", fmt.Errorf("the channel %s lacks %s", s.cfg.Channel, name)
 		}
 	}
-	name := release.Name(version, cmdlineFile)
+	name := oschannel.Name(version, cmdlineFile)
 	var text shortText
 	if err := s.channel.Fetch(ctx, list, name, &text, nil); err != nil {
 		return "", "", fmt.Errorf("kernel parameters of %s: %w", version, err)
@@ -114,9 +114,9 @@ func (s *Server) serveRelease(w http.ResponseWriter, r *http.Request) {
 	signed, err := s.channel.Signed(r.Context())
 	switch {
 	case err != nil:
-	case name == release.ListFile:
+	case name == oschannel.ListFile:
 		s.send(w, r, signed.Text)
-	case name == release.SignatureFile:
+	case name == oschannel.SignatureFile:
 		s.send(w, r, signed.Signature)
 	case signed.List[name] == "":
 		http.NotFound(w, r)

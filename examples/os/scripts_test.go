@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // publish adds versions to the channel alpha, as the last step of build does.
@@ -62,7 +62,7 @@ func TestPromoteSignsOnlyTheBytesThatWereBuilt(t *testing.T) {
 		}
 	}
 
-	beta := release.Channel{URL: dir + "/www/beta", Keyring: dir + "/www/beta/key.asc"}
+	beta := oschannel.Channel{URL: dir + "/www/beta", Keyring: dir + "/www/beta/key.asc"}
 	list, err := beta.List(t.Context())
 	if err != nil || list.Newest(".efi") != "1.10" {
 		t.Fatalf("a machine reads %v, %v, want version 1.10", list, err)

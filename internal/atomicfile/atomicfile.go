@@ -1,4 +1,4 @@
-// Package atomicfile replaces a file in one step: a reader sees the old content or all of the new.
+// Package atomicfile replaces a file in one step: a reader sees the old content or all of the new. It also locks files.
 // It writes a temporary file and renames it. A symbolic link at the path is replaced, not followed.
 package atomicfile
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // need is a package that a feature needs.
@@ -47,7 +47,7 @@ func systemOf(root fs.FS) system {
 		return slices.ContainsFunc(ids, func(id string) bool { return slices.Contains(family, id) })
 	}
 	isBefore := func(id, version string) bool {
-		return vars["ID"] == id && vars["VERSION_ID"] != "" && release.Compare(vars["VERSION_ID"], version) < 0
+		return vars["ID"] == id && vars["VERSION_ID"] != "" && oschannel.Compare(vars["VERSION_ID"], version) < 0
 	}
 	const apt = "apt update && apt install"
 	switch {

@@ -1,5 +1,5 @@
 // Package labtest decides whether the tests of the lab run. These tests are slow and need root,
-// so they run only with STRAKE_LAB=on.
+// so they run only with STRAKE_LAB=on. It also gives the tests of a package mounts of their own.
 package labtest
 
 import (

@@ -1,4 +1,5 @@
 // Package podmanhost knows where Podman keeps its files on this machine, and has the types and limits for calls of it.
+// It also describes the networks of containers, and finds a fault under AppArmor.
 package podmanhost
 
 import (

@@ -6,12 +6,12 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 )
 
 func TestOneListenerServesSeveralAddressesOrNone(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		addresses := []string{"127.0.0.1:80", "127.0.0.2:80"}
 		if _, err := sockets.ListenAll(t.Context(), addresses[0], addresses[0]); !errors.Is(err, syscall.EADDRINUSE) {
 			t.Fatalf("got %v, want EADDRINUSE", err)

@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 )
 
 func TestTheTimeoutEndsAHandshakeWithASilentServer(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		l, err := sockets.Listen(t.Context(), "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
@@ -36,7 +36,7 @@ func TestTheTimeoutEndsAHandshakeWithASilentServer(t *testing.T) {
 }
 
 func TestBackgroundKeepsOnlyTheNetwork(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		type callerKey struct{}
 		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, "admin"))
 		cancel()

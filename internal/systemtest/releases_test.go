@@ -24,8 +24,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
@@ -57,10 +57,10 @@ func ok(t testing.TB, err error) {
 // storedReleases have their data in testdata/releases. The first one has no strake, and v3 begins with the third one.
 var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21", "b5be10c5", "0dc8d903"}
 
-// onFakeClock is clustertest.Run from today on, because the recorded certificates are not valid in 2000.
+// onFakeClock is memnet.Run from today on, because the recorded certificates are not valid in 2000.
 func onFakeClock(t *testing.T, test func(testing.TB)) {
 	today := time.Now().Round(0)
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		time.Sleep(time.Until(today))
 		test(t)
 	})
@@ -136,7 +136,7 @@ func compareAnswers(t testing.TB, cfg member.Config, answers []string, fullCost 
 	server := &http.Server{Handler: httpapi.New(httpapi.Config{Store: m, Auth: authority})}
 	go server.Serve(l)
 	defer server.Close()
-	client := &http.Client{Timeout: time.Minute, Transport: clustertest.Transport(t, nil)}
+	client := &http.Client{Timeout: time.Minute, Transport: memnet.Transport(t, nil)}
 	get := func(user, path string) (int, string) {
 		response := must(client.Get("http://" + user + l.Addr().String() + "/v2/" + path))
 		defer response.Body.Close()

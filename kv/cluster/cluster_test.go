@@ -28,7 +28,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -57,7 +57,7 @@ type machine struct {
 }
 
 func newMachine(t testing.TB, name string) *machine {
-	addr := clustertest.Addr()
+	addr := memnet.Addr()
 	return &machine{t: t, self: trust.Machine{Name: name, ID: name, Addr: addr}, cfg: cluster.Config{
 		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, RecoveryPort: 12381, ReplaceAfter: 4 * time.Second, Interval: 300 * time.Millisecond,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
@@ -167,7 +167,7 @@ func (m *machine) keepWriting() (check func(on *machine)) {
 
 func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 3)
 		b, c := a.admit("b"), a.admit("c")
 		a.awaitMembers("a b c")
@@ -186,7 +186,7 @@ func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
 		if _, err := b.Status(t.Context()); err == nil {
 			t.Error("a removed machine can read the store")
 		}
-		peer := http.Client{Transport: clustertest.Transport(t, b.id.Client())}
+		peer := http.Client{Transport: memnet.Transport(t, b.id.Client())}
 		if _, err := peer.Get("https://" + d.self.Addr.String() + ":12380/members"); err == nil {
 			t.Error("a removed machine can use the peer port")
 		}
@@ -196,7 +196,7 @@ func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
 
 func TestAMachineReplacesItsOwnMemberIfTheDataIsGone(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 3)
 		b, c := a.admit("b"), a.admit("c")
 		a.awaitMembers("a b c")
@@ -216,7 +216,7 @@ func TestAMachineReplacesItsOwnMemberIfTheDataIsGone(t *testing.T) {
 
 func TestAMemberReturnsAfterAllItsPeersWereReplaced(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 3)
 		b, c := a.admit("b"), a.admit("c")
 		a.awaitMembers("a b c")
@@ -244,7 +244,7 @@ func TestAMemberReturnsAfterAllItsPeersWereReplaced(t *testing.T) {
 
 func TestAStoreGrowsToFiveAndShrinksToOne(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 5)
 		others := []*machine{a.admit("b"), a.admit("c"), a.admit("d"), a.admit("e")}
 		a.awaitMembers("a b c d e")
@@ -261,7 +261,7 @@ func TestAStoreGrowsToFiveAndShrinksToOne(t *testing.T) {
 
 func TestABackupNeedsTheSecretOfTheCluster(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx := create(t, 1), t.Context()
 		spare := a.admit("b")
 		spare.awaitMembers("a")

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/cause"
+	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
@@ -67,7 +67,7 @@ func (c *controller) noteStart(ctx context.Context, err error) {
 		c.forgetDamage()
 		return
 	}
-	err = cause.Innermost(err, raftstore.ErrCorrupt)
+	err = flagtext.Innermost(err, raftstore.ErrCorrupt)
 	if c.damage.Swap(&err) == nil {
 		c.cfg.Logger.Error("the data of the store is bad on this machine, replacing the member", "err", err)
 	}

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -179,7 +179,7 @@ func TestAFlippedBitCostsAtMostOneMember(t *testing.T) {
 		for pattern, isCovered := range fileKinds {
 			t.Run(fmt.Sprint(seed, " ", strings.ReplaceAll(pattern, "/", " ")), func(t *testing.T) {
 				t.Parallel()
-				clustertest.Run(t, func(t testing.TB) {
+				memnet.Run(t, func(t testing.TB) {
 					s := newSite(t, seed)
 					for _, healer := range []string{"none", "away", "wiped"} {
 						for victim := range 2 {
@@ -296,7 +296,7 @@ func runForks(t *testing.T, forks map[string]fork) {
 	for name, f := range forks {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			clustertest.Run(t, f.run)
+			memnet.Run(t, f.run)
 		})
 	}
 }
@@ -360,7 +360,7 @@ func (f fork) run(t testing.TB) {
 
 func TestARecoveryWorksBesideTwoDamagedMembers(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		s := newSite(t, 0)
 		good, bad := s.machines[0], s.machines[1:]
 		s.write(good, 20)
@@ -397,7 +397,7 @@ func TestARecoveryWorksBesideTwoDamagedMembers(t *testing.T) {
 
 func TestARecoverySalvagesTheCopyWithTheMostKeys(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		s := newSite(t, 0)
 		s.write(s.machines[0], 40)
 		s.trimLogs(s.machines...)
@@ -426,7 +426,7 @@ func TestARecoverySalvagesTheCopyWithTheMostKeys(t *testing.T) {
 
 func TestARecoverySalvagesTheLastCopy(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx := create(t, 3), t.Context()
 		s := &site{t: t, random: rand.New(rand.NewPCG(0, 0)), machines: []*machine{a}, written: map[string]string{}}
 		s.write(a, 20)

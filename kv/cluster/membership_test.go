@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -29,12 +29,12 @@ func wantIs(t testing.TB, err, want error) {
 
 // direct returns a client of the v2 API of the member on m.
 func (m *machine) direct() *client.Client {
-	return must(client.New(client.Config{Endpoints: []string{"https://" + m.self.Addr.String() + ":12379"}, Transport: clustertest.Transport(m.t, m.id.Client())}))
+	return must(client.New(client.Config{Endpoints: []string{"https://" + m.self.Addr.String() + ":12379"}, Transport: memnet.Transport(m.t, m.id.Client())}))
 }
 
 func TestARemovalRightAfterAFailureKeepsTheQuorum(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx := create(t, 3), t.Context()
 		b, c := a.admit("b"), a.admit("c")
 		a.awaitMembers("a b c")
@@ -57,7 +57,7 @@ func TestARemovalRightAfterAFailureKeepsTheQuorum(t *testing.T) {
 
 func TestTheMembersCompleteARecordedRemoval(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx := create(t, 3), t.Context()
 		b := a.admit("b")
 		a.awaitMembers("a b")
@@ -71,7 +71,7 @@ func TestTheMembersCompleteARecordedRemoval(t *testing.T) {
 
 func TestAWitnessPassesTheLeadershipOn(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 3)
 		w := a.admit("witness")
 		a.awaitMembers("a witness")
@@ -105,7 +105,7 @@ func TestACertificateFromAWrongClockIsAccepted(t *testing.T) {
 
 func TestARecoveryUsesTheLatestDataAndEndsOldWatches(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx := create(t, 5), t.Context()
 		b, lost := a.admit("b"), []*machine{a.admit("c"), a.admit("d"), a.admit("e")}
 		a.awaitMembers("a b c d e")
@@ -168,7 +168,7 @@ func (m *machine) awaitPause(source *machine, lost []*machine) {
 
 func TestARecoveryIsDroppedIfItsSourceFailsBeforeTheCommit(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		plan, source, other, lost := loseHalf(t)
 		other.afterPause.Store(new(source.stop))
 		if other.Recover(t.Context(), plan) == nil {
@@ -187,7 +187,7 @@ func TestARecoveryIsDroppedIfItsSourceFailsBeforeTheCommit(t *testing.T) {
 // The other survivor misses the commit, and meets the lost machines first.
 func TestASurvivorCompletesARecoveryWhoseCommitItHasMissed(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		plan, source, other, lost := loseHalf(t)
 		ctx := t.Context()
 		other.afterPause.Store(new(other.stopRun))
@@ -217,7 +217,7 @@ func recoverUnnoticed(t testing.TB) (source, other *machine) {
 
 func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		source, other := recoverUnnoticed(t)
 		must(0, other.Recover(t.Context(), must(other.PlanRecovery(t.Context()))))
 		source.start()

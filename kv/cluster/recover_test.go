@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -28,7 +28,7 @@ func (d diskImager) Write(line []byte) (int, error) {
 
 func TestAPlanWaitsForAMachineThatListensBeforeItRuns(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := create(t, 2)
 		b := a.admit("b")
 		a.awaitMembers("a b")
@@ -44,7 +44,7 @@ func TestAPlanWaitsForAMachineThatListensBeforeItRuns(t *testing.T) {
 
 func TestARecoverySurvivesACrashAtEachRename(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, ctx, image := create(t, 2), t.Context(), t.TempDir()+"/image"
 		b := a.admit("b")
 		a.awaitMembers("a b")
@@ -80,7 +80,7 @@ func TestARecoverySurvivesACrashAtEachRename(t *testing.T) {
 
 func TestAFailedSecondRecoveryDoesNotReviveTheOldStore(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		source, other := recoverUnnoticed(t)
 		other.afterPause.Store(new(other.stopRun))
 		if other.Recover(t.Context(), must(other.PlanRecovery(t.Context()))) == nil {

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -263,7 +262,7 @@ func RemoveCoordinatorFile(root string) error {
 type coordinatorFile struct {
 	path     string
 	strategy reboot.Strategy
-	locked   *filelock.File
+	locked   *atomicfile.LockedFile
 }
 
 // write replaces the file with one that is already locked.
@@ -286,12 +285,12 @@ func (c *coordinatorFile) write(p reboot.Phase) error {
 	return errors.Join(err, f.Close())
 }
 
-func openLocked(path string) (*filelock.File, error) {
+func openLocked(path string) (*atomicfile.LockedFile, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
 	}
-	f, err := filelock.Open(path, os.O_WRONLY|os.O_CREATE, 0o644)
-	if errors.Is(err, filelock.ErrLocked) {
+	f, err := atomicfile.Lock(path, os.O_WRONLY|os.O_CREATE, 0o644)
+	if errors.Is(err, atomicfile.ErrLocked) {
 		return nil, errors.New("file already locked") // as locksmithd of CoreOS says
 	}
 	return f, err

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
@@ -233,7 +233,7 @@ func (a *Agent) step(ctx context.Context) (time.Duration, error) {
 func (a *Agent) readMachine(ctx context.Context) {
 	s, err := a.cfg.Settings()
 	s.Channel, s.Soak = cmp.Or(s.Channel, "stable"), max(0, cmp.Or(s.Soak, 30*time.Minute))
-	if a.settingsErr = cmp.Or(err, release.CheckChannel(s.Channel)); a.settingsErr == nil {
+	if a.settingsErr = cmp.Or(err, oschannel.CheckChannel(s.Channel)); a.settingsErr == nil {
 		if a.loaded && s.url() != a.settings.url() {
 			a.self.Available, a.nextCheck = "", time.Now()
 		}
@@ -372,8 +372,8 @@ func (a *Agent) isCheckDue(v view) bool {
 		return false
 	}
 	for _, m := range v.machines {
-		if release.Compare(m.Available, a.hint) > 0 {
-			if a.hint = m.Available; release.Compare(a.hint, a.self.Available) > 0 {
+		if oschannel.Compare(m.Available, a.hint) > 0 {
+			if a.hint = m.Available; oschannel.Compare(a.hint, a.self.Available) > 0 {
 				a.nextCheck = time.Now()
 			}
 		}

@@ -3,7 +3,7 @@ package rollout
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // Phase is the state of a rollout.
@@ -76,7 +76,7 @@ func (c Cluster) Describe(m Machine) string {
 		return "has no update server"
 	case m.Available == "":
 		return "has not checked yet"
-	case release.Compare(m.Available, m.Running) > 0:
+	case oschannel.Compare(m.Available, m.Running) > 0:
 		return "skips " + m.Available
 	case m.Available != m.Running:
 		return "ahead of its channel, which has " + m.Available

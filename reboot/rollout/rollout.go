@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/reboot"
 )
 
@@ -133,7 +133,7 @@ func (r Rollout) Goal(m Machine) Goal {
 		versions = []string{r.Target.Version, m.Available}
 	}
 	for _, v := range versions {
-		if _, bad := r.IsBad(v); !bad && release.Compare(m.Running, v) < 0 && release.Compare(v, m.Available) <= 0 {
+		if _, bad := r.IsBad(v); !bad && oschannel.Compare(m.Running, v) < 0 && oschannel.Compare(v, m.Available) <= 0 {
 			return Goal{Version: v}
 		}
 	}
@@ -218,7 +218,7 @@ func (v view) enter() (Rollout, action) {
 		return r, none
 	}
 	// The failed machine itself ends its halt, which proves that it is back.
-	if r.Failure.Machine == id && v.halt.Holder == id && len(r.Admitted) == 0 && !r.Paused && release.Compare(goal.Version, r.Failure.Version) > 0 {
+	if r.Failure.Machine == id && v.halt.Holder == id && len(r.Admitted) == 0 && !r.Paused && oschannel.Compare(goal.Version, r.Failure.Version) > 0 {
 		return r, resume
 	}
 	limit, delay := 1, v.delay

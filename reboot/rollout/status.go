@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -147,9 +147,9 @@ func (a *Agent) show(v view, act action) {
 		now.State = StateStaging
 	case m.Err != "":
 		now.State, now.Obstacle = StateFailed, m.Err
-	case v.alone && m.Failed != "" && release.Compare(m.Available, m.Failed) <= 0 && (goal == Goal{} || goal.Version == m.Failed):
+	case v.alone && m.Failed != "" && oschannel.Compare(m.Available, m.Failed) <= 0 && (goal == Goal{} || goal.Version == m.Failed):
 		now.State, now.Obstacle = StateFailed, fmt.Sprintf("version %s has failed on this machine, which fell back to %s", m.Failed, m.Running)
-	case goal == Goal{} && release.Compare(m.Available, m.Running) > 0:
+	case goal == Goal{} && oschannel.Compare(m.Available, m.Running) > 0:
 		now.State, now.Obstacle = StateFailed, fmt.Sprintf("version %s is bad: %s", m.Available, bad.ReasonFor(m.ID))
 	case goal == Goal{} && m.NoServer:
 		now.State, now.Obstacle = StateIdle, "no update server is set"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -145,7 +145,7 @@ func Resume(ctx context.Context, store kv.Store, channel string) error {
 // Rollback declares a version bad, and makes the machines of a channel that run it return to
 // Versions.Previous, one by one. It also ends a pause, and the halt of a failed version. A retry is safe.
 func Rollback(ctx context.Context, store kv.Store, channel, version string) error {
-	if err := release.CheckVersion(version); err != nil {
+	if err := oschannel.CheckVersion(version); err != nil {
 		return err
 	}
 	return proceed(ctx, store, channel, func(r *Rollout) {

@@ -46,7 +46,6 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -104,7 +103,7 @@ type Agent struct {
 
 	cfg       Config
 	publisher *publisher
-	events    *recorder.Recorder
+	events    *recordstore.Recorder
 	progress  progress
 	powerOff  *powerOff
 	saved     *stateFile
@@ -168,7 +167,7 @@ func New(cfg Config) (*Agent, error) {
 		saved:     saved,
 		cfg:       cfg,
 		publisher: newPublisher(cfg.records(), cfg.Machine.ID, ttl, cfg.Logger),
-		events:    recorder.New(cfg.records(), cfg.Logger),
+		events:    recordstore.NewRecorder(cfg.records(), cfg.Logger),
 		returned:  make(chan struct{}, 1),
 		asked:     make(chan struct{}, 1),
 		joined:    make(chan struct{}),

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -76,7 +76,7 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *recordstore.Registratio
 func (a *Agent) countLosses(ctx context.Context) error {
 	events, err := a.cfg.records().Events(ctx, time.Now().Add(-lossWindow))
 	events = slices.DeleteFunc(events, func(e record.Event) bool {
-		isInFuture := time.Until(e.Time) > agreed.MaxOffset // it would count for as long as its clock was ahead
+		isInFuture := time.Until(e.Time) > stored.MaxClockOffset // it would count for as long as its clock was ahead
 		return e.Kind != record.EventMachineLost || e.Machine != a.cfg.Machine.ID || isInFuture
 	})
 	if len(events) >= maxLosses {

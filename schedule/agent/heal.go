@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/planned"
-	"github.com/strakeproject/strake/schedule/internal/readiness"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -95,7 +95,7 @@ func (r *reconciler) judge(u desiredUnit, rec unitReport, trigger string) record
 // failsWithTheProxy reports whether a unit is unhealthy because its check asks whether this machine can serve.
 // Such a unit leads clients here, and a restart cannot help it.
 func (r *reconciler) failsWithTheProxy(u desiredUnit, v record.Verdict) bool {
-	asksProxy := strings.HasSuffix(u.Options.HealthCheck, readiness.Path)
+	asksProxy := strings.HasSuffix(u.Options.HealthCheck, sitecheck.ReadinessPath)
 	return asksProxy && v.Kind == record.Unhealthy && r.machine.Conditions[record.CannotServe] != ""
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/standin"
 	"github.com/strakeproject/strake/schedule/internal/stored"
@@ -49,7 +48,7 @@ type reconciler struct {
 	runner     unit.Runner
 	containers unit.Containers // may be nil
 	publisher  *publisher
-	events     *recorder.Recorder
+	events     *recordstore.Recorder
 	log        *slog.Logger
 	changed    chan struct{} // capacity 1; has an element if a unit has changed
 	health     healthChecks

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/errkind"
-	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 const (
@@ -110,7 +109,7 @@ func (c *Client) probe(ctx context.Context, base string) error {
 func (c *Client) request(ctx context.Context, method, path string, query url.Values, in any) (*http.Response, error) {
 	base, err := c.base(ctx)
 	if err != nil {
-		return nil, retry.MarkIfSafe(err, true) // only probes were sent
+		return nil, errkind.MarkIfSafe(err, true) // only probes were sent
 	}
 	resp, err := c.requestWithFailover(ctx, base, method, path, query, in)
 	return resp, markUnavailable(method, path, err)
@@ -119,7 +118,7 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 // markUnavailable makes the error of a request match ErrUnavailable, if a retry can help and does no harm.
 func markUnavailable(method, path string, err error) error {
 	if _, isResponse := errors.AsType[*Error](err); !isResponse {
-		return retry.MarkIfSafe(err, isIdempotent(method, path))
+		return errkind.MarkIfSafe(err, isIdempotent(method, path))
 	}
 	if isServerFault(err) && isIdempotent(method, path) {
 		return errkind.Unavailable(err)
@@ -168,5 +167,5 @@ func canRepeat(method string, in any, err error) bool {
 	case tarBody, duplexBody:
 		return false
 	}
-	return retry.IsUnsent(err) || method == http.MethodGet
+	return errkind.IsUnsent(err) || method == http.MethodGet
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 // This file has the stream of GET /status?follow=true. Each line is a whole Status. An empty line says that
@@ -123,7 +122,7 @@ func (c *Client) receiveStatus(ctx context.Context, publish func(Status)) error 
 	for lines := bufio.NewReader(resp.Body); ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
-			return retry.MarkIfSafe(fmt.Errorf("the stream of the status has ended: %w", err), true)
+			return errkind.MarkIfSafe(fmt.Errorf("the stream of the status has ended: %w", err), true)
 		}
 		silence.Reset(limit)
 		if len(line) == 1 {

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"sync"
 
-	"github.com/strakeproject/strake/internal/logorder"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,25 +24,25 @@ type LogLine struct {
 //
 // An error comes with the Log that has failed, and the other journals go on. When ctx ends, the
 // sequence ends without an error.
-func MergeJournals(ctx context.Context, source JournalSource, logs []UnitLog, opts unit.JournalOptions) iter.Seq2[LogLine, error] {
+func MergeJournals(ctx context.Context, source JournalSource, wanted []UnitLog, opts unit.JournalOptions) iter.Seq2[LogLine, error] {
 	read := func(ctx context.Context, i int) iter.Seq[arrival] {
 		return func(yield func(arrival) bool) {
-			for e, err := range source.Journal(ctx, logs[i].MachineID, logs[i].Unit, opts) {
+			for e, err := range source.Journal(ctx, wanted[i].MachineID, wanted[i].Unit, opts) {
 				isWanted := err == nil || ctx.Err() == nil
-				if isWanted && !yield(arrivalOf(logs[i], e, err)) {
+				if isWanted && !yield(arrivalOf(wanted[i], e, err)) {
 					return
 				}
 			}
 		}
 	}
-	if !opts.Follow || len(logs) == 1 {
-		return logorder.Merge(ctx, len(logs), read)
+	if !opts.Follow || len(wanted) == 1 {
+		return logs.Merge(ctx, len(wanted), read)
 	}
 	return func(yield func(LogLine, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		lines := make(chan arrival)
 		var reading sync.WaitGroup
-		for i := range logs {
+		for i := range wanted {
 			reading.Go(func() {
 				for l := range read(ctx, i) {
 					lines <- l
@@ -58,12 +58,12 @@ func MergeJournals(ctx context.Context, source JournalSource, logs []UnitLog, op
 			for range lines { // until the readers have ended
 			}
 		}()
-		logorder.Sort(lines)(yield)
+		logs.Sort(lines)(yield)
 	}
 }
 
 // arrival is one message from the goroutine that reads a journal: a log line or an error.
-type arrival = logorder.Line[LogLine]
+type arrival = logs.Line[LogLine]
 
 func arrivalOf(l UnitLog, e unit.JournalEntry, err error) arrival {
 	return arrival{Value: LogLine{l, e}, Time: e.Time, Err: err}

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/logorder"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/unit"
@@ -80,13 +80,13 @@ func FollowJournals(ctx context.Context, source JournalSource, watch LogWatch, o
 			for range f.lines { // until the readers have ended
 			}
 		}()
-		logorder.Sort(f.lines)(yield)
+		logs.Sort(f.lines)(yield)
 	}
 }
 
 // follower is the state of FollowJournals. One goroutine reads the watch, and one reads each journal:
 //
-//	watch ──▶ update ──▶ tail.presence ──▶ follow ──▶ lines ──▶ logorder.Sort ──▶ caller
+//	watch ──▶ update ──▶ tail.presence ──▶ follow ──▶ lines ──▶ logs.Sort ──▶ caller
 type follower struct {
 	source  JournalSource
 	opts    unit.JournalOptions
@@ -104,7 +104,7 @@ type tail struct {
 	isPresent bool // owned by the goroutine of update
 
 	// The reader owns the other fields.
-	cursor    logorder.Cursor
+	cursor    logs.Cursor
 	hasCursor bool // readPast has seen the end of the journal, which may be empty
 	isFailing bool // the caller has got the error
 }

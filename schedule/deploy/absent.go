@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,7 +31,7 @@ func (cp *completer) checkAbsent() error {
 		if old == nil {
 			continue
 		}
-		notes := completed.Of(cp.cluster.stored(u.Name).File).Sources
+		notes := proposal.CompletionOf(cp.cluster.stored(u.Name).File).Sources
 		isChanged := cp.isChanged(u)
 		for _, use := range cp.serviceOf(u.Name).Uses {
 			switch {
@@ -53,7 +53,7 @@ func (c cluster) checkAbsentReplicas(project composefile.Project) error {
 			if !use.IsAbsent || use.Kind != composefile.ForReplicas {
 				continue
 			}
-			notes := completed.Of(c.stored(name).File).Sources
+			notes := proposal.CompletionOf(c.stored(name).File).Sources
 			if gave(notes, use.Name, composefile.GivesValue) || !wasAbsent(notes, use) {
 				harmful = append(harmful, use)
 			}

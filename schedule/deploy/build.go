@@ -16,7 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"
@@ -375,9 +375,9 @@ func (b *builds) warnAboutDockerfiles() (warnings []Warning) {
 			continue
 		}
 		build := buildcontext.Build{Dockerfile: r.Dockerfile, Flags: r.Flags, Arch: next.Arch}
-		oldest := slices.MinFunc(versions, release.Compare)
+		oldest := slices.MinFunc(versions, oschannel.Compare)
 		for _, d := range buildcontext.Differences(build) {
-			if d.Before != "" && release.Compare(oldest, d.Before) >= 0 {
+			if d.Before != "" && oschannel.Compare(oldest, d.Before) >= 0 {
 				continue
 			}
 			w := Warning{File: r.DockerfilePath, Line: d.Line, Text: "Podman " + oldest + " " + d.Text}

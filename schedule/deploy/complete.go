@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -86,11 +86,11 @@ func (cp *completer) serviceOf(name string) composefile.Service {
 // knownCompletion does step 1. A renamed service gets the volumes that its image has under the former name.
 func (c cluster) knownCompletion(u Unit) composefile.Completion {
 	if stored := c.stored(u.Name).File; stored != nil {
-		return completed.Of(stored)
+		return proposal.CompletionOf(stored)
 	}
 	for _, name := range c.former {
 		if c.units[name].File.Value("Container", "Image") == u.File.Value("Container", "Image") {
-			return composefile.Completion{Volumes: completed.Of(c.stored(name).File).Volumes}
+			return composefile.Completion{Volumes: proposal.CompletionOf(c.stored(name).File).Volumes}
 		}
 	}
 	return composefile.Completion{}
@@ -103,9 +103,9 @@ func (cp *completer) complete(name string, f *unit.File) *unit.File {
 	}
 	c, isOwn := cp.completions[name]
 	if !isOwn {
-		c = completed.Of(cp.cluster.stored(name).File)
+		c = proposal.CompletionOf(cp.cluster.stored(name).File)
 	}
-	return completed.With(f, c)
+	return proposal.WithCompletion(f, c)
 }
 
 // checkTaken refuses a new declaration that would take a volume without a name away from its service.
@@ -176,7 +176,7 @@ func (cp *completer) setVolumes(targets map[string][]string, files map[string]*u
 	containers := map[string]unit.Unit{}
 	add := func(name string, f *unit.File) {
 		if own, isKnown := targets[name]; isKnown {
-			f = completed.WithVolumes(f, own)
+			f = proposal.WithVolumes(f, own)
 		}
 		containers[f.Value("Container", "ContainerName")] = unit.Unit{Name: name, File: f}
 	}
@@ -260,7 +260,7 @@ func (cp *completer) prepare(ctx context.Context, u unit.Unit) ([]string, error)
 	}
 	targets, failure := cp.client.ImageVolumes(ctx, machines[0], u, true)
 	if errors.Is(failure, errors.ErrUnsupported) {
-		return completed.Of(u.File).Volumes, nil
+		return proposal.CompletionOf(u.File).Volumes, nil
 	}
 	if e, ok := errors.AsType[*api.Error](failure); !ok || e.Code != http.StatusBadGateway {
 		return targets, failure

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing/fstest"
 
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/release"
 	"github.com/strakeproject/strake/schedule/record"
@@ -247,7 +247,7 @@ func (c cluster) warnIfOrphaned(m *mount) []Warning {
 	for _, v := range c.volumes {
 		var found [2][]Warning // of several users, one is enough
 		for _, u := range v.Users {
-			isMisspelt := m.settled && spelling.Suggest(m.name, []string{v.Name}) != "" && (u.Unit == m.unit.Name || !c.isUsed(v))
+			isMisspelt := m.settled && usertext.Suggest(m.name, []string{v.Name}) != "" && (u.Unit == m.unit.Name || !c.isUsed(v))
 			isRenamed := !m.settled && slices.Contains(c.former, u.Unit)
 			isLikely := isRenamed || c.twin(*m.unit, []string{u.Unit}) != "" || isMisspelt
 			mayBeLeft := slices.Contains(c.doubtful, u.Unit) || !c.isUsed(v)

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -34,7 +34,7 @@ func (cp *completer) findNextChecks(ctx context.Context, changed []unit.Unit, ex
 }
 
 func (cp *completer) findNextCheck(ctx context.Context, u unit.Unit) (settings []string, err error) {
-	c := completed.Of(u.File)
+	c := proposal.CompletionOf(u.File)
 	for _, id := range append(cp.machinesFor(u), "") {
 		if settings, err = cp.askCheck(ctx, id, u); err == nil {
 			break
@@ -47,7 +47,7 @@ func (cp *completer) findNextCheck(ctx context.Context, u unit.Unit) (settings [
 		return settings, err
 	}
 	c.Check = settings
-	u.File = completed.With(u.File, c)
+	u.File = proposal.WithCompletion(u.File, c)
 	_, err = cp.prepare(ctx, u) // it ties the image to the file, which now has another hash
 	return settings, err
 }

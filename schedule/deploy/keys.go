@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/bundle"
 )
@@ -52,7 +52,7 @@ func checkKeys(s bundle.Source) (warnings []unit.Warning) {
 			if !isFirst {
 				continue
 			}
-			meant := cmp.Or(spelling.Suggest(section, sections), spelling.Suggest("X-"+section, []string{"X-Fleet"}))
+			meant := cmp.Or(usertext.Suggest(section, sections), usertext.Suggest("X-"+section, []string{"X-Fleet"}))
 			if !strings.HasPrefix(section, "X-") || meant == "X-Fleet" {
 				warn(fmt.Sprintf("%s= is ignored, because its section [%s] is unknown", o.Name, section), meant)
 			}
@@ -62,7 +62,7 @@ func checkKeys(s bundle.Source) (warnings []unit.Warning) {
 			if j := slices.IndexFunc(sections, func(other string) bool { return slices.Contains(keysOf(other), o.Name) }); j >= 0 {
 				warn(text+": it belongs in ["+sections[j]+"]", "")
 			} else {
-				warn(text, spelling.Suggest(o.Name, keys))
+				warn(text, usertext.Suggest(o.Name, keys))
 			}
 		case slices.Contains([]string{"Requires", "BindsTo", "Requisite", "PartOf", "Wants", "After"}, o.Name):
 			if i := slices.IndexFunc(strings.Fields(o.Value), isNoUnit); i >= 0 && !strings.Contains(o.Value, "\n") {
@@ -72,7 +72,7 @@ func checkKeys(s bundle.Source) (warnings []unit.Warning) {
 			warn("systemd ignores a relative path here, and the file does not travel with the unit: use Environment=, Secrets=, or a path on the machines", "")
 		case strings.Contains(o.Value, " # ") && !strings.ContainsAny(o.Value, "\"'\n") && o.Name != "Description":
 			warn("a comment needs a line of its own: here it is a part of the value", "")
-		case section == "Network" && o.Name == "Driver" && !isOverlayDriver(o) && spelling.Suggest(strings.Trim(o.Value, "'"), []string{"overlay"}) != "":
+		case section == "Network" && o.Name == "Driver" && !isOverlayDriver(o) && usertext.Suggest(strings.Trim(o.Value, "'"), []string{"overlay"}) != "":
 			warn(fmt.Sprintf("Driver=%s is unknown", o.Value), "overlay")
 		case section == "Service" && o.Name == "Type" && !slices.Contains([]string{"", "simple", "exec", "forking", "oneshot", "dbus", "notify", "notify-reload", "idle"}, o.Value):
 			warn(fmt.Sprintf("Type=%s is unknown", o.Value), "")

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 )
 
 // onNFS returns a served container with a network volume. The world fails the test if two copies of it overlap.
@@ -20,7 +20,7 @@ func onNFS(name, more string) string {
 func (w *world) missingLeases() (subjects []string) {
 	o, err := w.reg.Overview(w.Context())
 	w.ok(err)
-	for _, f := range solewriter.Findings(o.Units) {
+	for _, f := range planned.SoleWriterFindings(o.Units) {
 		subjects = append(subjects, f.Subject)
 	}
 	return subjects

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
@@ -311,7 +311,7 @@ func (r *Resolver) notFound(name string) *NotFoundError {
 	}
 	typed := filepath.Base(name)
 	if typed == e.Unit {
-		e.Suggestion = spelling.Suggest(typed, r.units.names())
+		e.Suggestion = usertext.Suggest(typed, r.units.names())
 		return e
 	}
 	if meant := r.units.suggestOfApplications(typed); meant != "" {
@@ -323,7 +323,7 @@ func (r *Resolver) notFound(name string) *NotFoundError {
 	for _, u := range r.units {
 		stems = append(stems, unit.Name(u.Name).Stem())
 	}
-	e.Suggestion = spelling.Suggest(typed, stems)
+	e.Suggestion = usertext.Suggest(typed, stems)
 	return e
 }
 
@@ -350,5 +350,5 @@ func (all unitList) suggestOfApplications(typed string) string {
 			}
 		}
 	}
-	return meanings[spelling.Suggest(typed, words)]
+	return meanings[usertext.Suggest(typed, words)]
 }

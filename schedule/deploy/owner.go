@@ -16,7 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/schedule/deploy/internal/gitcommit"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/bundle"
@@ -125,7 +125,7 @@ func parseEnvironment(text string, variables map[string]string) (invalid []int) 
 			return known
 		})
 	}
-	for i, line := range strings.Split(plaintext.TrimBOM(text), "\n") {
+	for i, line := range strings.Split(usertext.TrimBOM(text), "\n") {
 		line = strings.TrimSpace(line)
 		m := assignment.FindStringSubmatch(line)
 		if m == nil || strings.ContainsAny(line, "\r\x00") {

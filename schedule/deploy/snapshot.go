@@ -11,7 +11,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -68,7 +67,7 @@ func (c *cluster) readUnits(ctx context.Context, client *api.Client) error {
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
 		}
 		if stored := c.units[u.Name]; hasAdditions(stored.File) {
-			original, _ := stored.WithFile(completed.Original(stored.File))
+			original, _ := stored.WithFile(proposal.WithoutCompletion(stored.File))
 			original.Profile = stored.Profile // it has the volumes of the image
 			c.pulled[u.Name] = stored
 			c.units[u.Name] = original

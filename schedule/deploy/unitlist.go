@@ -8,7 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/release"
@@ -75,7 +75,7 @@ func isMember(u record.Unit, application string) bool {
 
 func (all unitList) unknownApplication(name string) error {
 	err := fmt.Errorf("application %q %w", name, ErrNoApplication)
-	if meant := spelling.Suggest(name, all.applications()); meant != "" {
+	if meant := usertext.Suggest(name, all.applications()); meant != "" {
 		return fmt.Errorf("%w, did you mean %q?", err, meant)
 	}
 	return err
@@ -205,7 +205,7 @@ func (all unitList) template(arg string) (record.Unit, error) {
 			advice = fmt.Sprintf("%s is a single unit, and a template has a name such as %s@%s", single, single.Prefix(), single.Suffix())
 		}
 	}
-	if meant := spelling.Suggest(n.Prefix(), templates.prefixes()); meant != "" && meant != n.Prefix() {
+	if meant := usertext.Suggest(n.Prefix(), templates.prefixes()); meant != "" && meant != n.Prefix() {
 		advice = fmt.Sprintf("did you mean %q?", meant)
 	}
 	missing := n.Prefix() + "@"

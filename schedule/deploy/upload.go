@@ -13,7 +13,6 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -221,7 +220,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		local.File = proposal.WithoutNewDefaults(local.File, local.original, stored)
 	}
 	if existing.HiddenHash != "" && len(u.replaceable) == 0 { // the caller can compare only what it sees
-		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != completed.Original(stored).Hash() {
+		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != proposal.WithoutCompletion(stored).Hash() {
 			return Differs, nil
 		}
 		return NoFile, nil
@@ -233,10 +232,10 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return "", err
 	}
 	local.File = withScale(local.File, scaleOf(stored))
-	if completed.Original(stored).Hash() == local.Hash() {
+	if proposal.WithoutCompletion(stored).Hash() == local.Hash() {
 		local.File = stored
 	} else if composefile.HasService(local.File) && composefile.HasService(stored) { // the volumes of its image stay mounted
-		local.File = completed.With(local.File, completed.Of(stored))
+		local.File = proposal.WithCompletion(local.File, proposal.CompletionOf(stored))
 	}
 	unfinished := false // then the stored file is the old one
 	if len(u.replaceable) > 0 && existing.DesiredState == record.Launched {

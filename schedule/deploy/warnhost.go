@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/apparmor"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,7 +19,7 @@ const oldestPodman = "4.9"
 func (p *Plan) warnAboutPodman(units []record.Unit, machines []record.Machine) {
 	newest := ""
 	for _, m := range machines {
-		if release.Compare(m.Facts["podman"], newest) > 0 {
+		if oschannel.Compare(m.Facts["podman"], newest) > 0 {
 			newest = m.Facts["podman"]
 		}
 	}
@@ -27,10 +27,10 @@ func (p *Plan) warnAboutPodman(units []record.Unit, machines []record.Machine) {
 		source := p.units[u.Name]
 		switch {
 		case machines == nil || !unit.Name(u.Name).IsQuadlet():
-		case release.Compare(newest, oldestPodman) < 0:
+		case oschannel.Compare(newest, oldestPodman) < 0:
 			p.Warnings = append(p.Warnings, source.warn("", "", "no machine has Podman "+oldestPodman+" or later: install it, see docs/host.md"))
 			return // the other units have the same lack
-		case release.Compare(newest, u.Profile.Podman) < 0:
+		case oschannel.Compare(newest, u.Profile.Podman) < 0:
 			key, value, _ := strings.Cut(u.Profile.PodmanSetting, "=")
 			text := fmt.Sprintf("%s needs Podman %s, and the newest in the cluster is %s", u.Profile.PodmanSetting, u.Profile.Podman, newest)
 			p.Warnings = append(p.Warnings, source.warn(key, value, text))
@@ -47,7 +47,7 @@ var (
 func (p *Plan) warnAboutAppArmor(units []record.Unit, machines []record.Machine) {
 	var names []string
 	for _, m := range machines {
-		if m.Facts[apparmor.Fact] == apparmor.Blocks {
+		if m.Facts[podmanhost.AppArmorFact] == podmanhost.AppArmorBlocks {
 			names = append(names, m.Name())
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/engineparts"
-	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -77,7 +76,7 @@ type Engine struct {
 	started     atomic.Bool  // Run was called
 	store       storeHealth
 	counters    counters
-	recorder    *recorder.Recorder
+	recorder    *recordstore.Recorder
 
 	// The last leader and the last error that were logged, to avoid repeated log lines.
 	// Owned by the goroutine of Run.
@@ -107,7 +106,7 @@ func New(cfg Config) (*Engine, error) {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
 	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
-	e := &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.records(), cfg.Logger)}
+	e := &Engine{cfg: cfg, log: cfg.Logger, recorder: recordstore.NewRecorder(cfg.records(), cfg.Logger)}
 	e.door = friend.NewDoor(plumbing{e})
 	return e, nil
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/procedure"
-	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -20,7 +19,7 @@ import (
 // waits for the store.
 type history struct {
 	reg      *recordstore.Registry
-	recorder *recorder.Recorder
+	recorder *recordstore.Recorder
 	changed  chan time.Time                    // capacity 1; has the time of the first change that followMachines has not seen
 	cache    atomic.Pointer[recordstore.Cache] // of the leader; set before its first plan
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/strakeproject/strake/internal/lastlines"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,8 +33,8 @@ func (j journals) lastLines(ctx context.Context, cache *recordstore.Cache, machi
 	}
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
-	journal := j.source.Journal(ctx, machine, name, unit.JournalOptions{Lines: lastlines.Searched})
-	lines, err := lastlines.Select(journal, func(e unit.JournalEntry) string { return e.Message })
+	journal := j.source.Journal(ctx, machine, name, unit.JournalOptions{Lines: logs.SearchedLines})
+	lines, err := logs.LastLines(journal, func(e unit.JournalEntry) string { return e.Message })
 	if err != nil {
 		j.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", cache.MachineName(machine), "err", err)
 	}

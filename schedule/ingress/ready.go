@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/hostcert"
-	"github.com/strakeproject/strake/schedule/internal/readiness"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 )
 
 // ReadyPath tells a balancer whether to use this machine. It answers 200 or 503, on all ports and for any
 // host name. It answers 200 until the first [Proxy.SetReady].
-const ReadyPath = readiness.Path
+const ReadyPath = sitecheck.ReadinessPath
 
 // SetReady makes [ReadyPath] answer 200 for the time d, and 503 afterwards. So the answer turns to 503 if the
 // caller dies. With a d of 0, it does so at once. The sites are served in either case.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/node"
 )
@@ -27,7 +27,7 @@ func serveWebhook(t testing.TB, handler http.HandlerFunc) string {
 
 func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		var isDown atomic.Bool
 		calls := make(chan string, 100)
 		hook := serveWebhook(t, func(w http.ResponseWriter, r *http.Request) {

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -73,7 +73,7 @@ func closeAll(t testing.TB, nodes ...*node.Node) {
 
 func TestMachinesThatJoinHaveTheReceiverAlsoWithoutAQuorum(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		hook := newInbox(t, 0)
 		last := config(t, "c")
 		a := start(t, config(t, "a"), nil)
@@ -99,7 +99,7 @@ func TestMachinesThatJoinHaveTheReceiverAlsoWithoutAQuorum(t *testing.T) {
 
 func TestASenderThatReturnsRepeatsNoCallOfTheLastOne(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		hook := newInbox(t, 14*time.Second)
 		first := config(t, "a")
 		a := start(t, first, nil)
@@ -117,7 +117,7 @@ func TestASenderThatReturnsRepeatsNoCallOfTheLastOne(t *testing.T) {
 
 func TestARestoreHasTheReceiverAndADrillStaysSilent(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		hook := newInbox(t, 0)
 		want := node.AlertConfig{URL: hook.url}
 		a := start(t, config(t, "a"), nil)
@@ -144,7 +144,7 @@ func TestARestoreHasTheReceiverAndADrillStaysSilent(t *testing.T) {
 
 func TestTheReceiverOfAMachineBecomesThatOfTheClusterAndTheLastChangeWins(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		hook := newInbox(t, 0).url
 		cfg := config(t, "a")
 		cfg.Alert.URL = hook + "/first"
@@ -188,7 +188,7 @@ func TestTheReceiverOfAMachineBecomesThatOfTheClusterAndTheLastChangeWins(t *tes
 
 func TestAClusterWithDataWarnsUntilItHasAReceiver(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		expect := func(state string, want bool) {
 			t.Helper()

@@ -7,13 +7,13 @@ import (
 	"os"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
 func TestARemovedMachineForgetsItsUnits(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, third := limited(t), config(t, "c")
 		a := start(t, config(t, "a"), nil)
 		start(t, config(t, "b"), a)

@@ -26,9 +26,9 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/grant"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/retry"
 )
 
 // Client is the access of one machine to its cluster. It uses the identity in Config.Dir, and also works
@@ -203,12 +203,12 @@ func (c *Client) call(ctx context.Context, m trust.Machine, method, path string,
 	}
 	response, err := c.transport.RoundTrip(request)
 	if err != nil {
-		return retry.MarkIfSafe(err, method == http.MethodGet)
+		return errkind.MarkIfSafe(err, method == http.MethodGet)
 	}
 	defer response.Body.Close()
 	switch text, err := io.ReadAll(response.Body); {
 	case err != nil || response.StatusCode == http.StatusNoContent:
-		return retry.MarkIfSafe(err, method == http.MethodGet)
+		return errkind.MarkIfSafe(err, method == http.MethodGet)
 	case response.StatusCode == http.StatusForbidden:
 		return cluster.ErrRemoved
 	case response.StatusCode != http.StatusOK:

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/node"
@@ -16,7 +16,7 @@ import (
 
 func TestMachinesWitnessTheClocksOfEachOther(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		const year = 365 * 24 * time.Hour
 		a := start(t, config(t, "a"), nil)
 		yearAgo := time.Now().Add(-year)

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"github.com/strakeproject/strake/internal/containernet"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/subnetenv"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/schedule/node/internal/admission"
@@ -25,11 +25,11 @@ const podmanNetworks = "/etc/containers/networks"
 var usesResolved = regexp.MustCompile(`(?m)^nameserver\s+127\.0\.0\.5[34]\s*$`)
 
 // containerOverlay returns what networks with Driver=overlay need, or nil if a part is off.
-func (c *Config) containerOverlay() *containernet.Overlay {
+func (c *Config) containerOverlay() *podmanhost.Overlay {
 	if c.Network == nil || c.DNS == nil {
 		return nil
 	}
-	return &containernet.Overlay{Domain: c.DNS.Domain, DNS: c.DNS.Listen, Range: overlayRange, Subnet: overlaySubnet, Define: func(network string) error {
+	return &podmanhost.Overlay{Domain: c.DNS.Domain, DNS: c.DNS.Listen, Range: overlayRange, Subnet: overlaySubnet, Define: func(network string) error {
 		if text, _ := os.ReadFile("/etc/resolv.conf"); c.DNS.Resolved && !usesResolved.Match(text) {
 			return errors.New("the names of containers need systemd-resolved: install it, and link /etc/resolv.conf to /run/systemd/resolve/stub-resolv.conf")
 		}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -20,7 +20,7 @@ import (
 // Two machines have no quorum without the damaged member. But the other one has each acknowledged write.
 func TestTwoMachinesOutliveABadDiskAndTellOfIt(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, second := limited(t), config(t, "b")
 		a := start(t, config(t, "a"), nil)
 		b := start(t, second, a)

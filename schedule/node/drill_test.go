@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/memory"
@@ -33,7 +33,7 @@ func wantDrillWarning(t testing.TB, n *node.Node, text string) {
 
 func TestADrillStartsNoUnitThatItCannotConfine(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		live := start(t, config(t, "a"), nil)
 		deployWeb(t, live, "Global=yes\n")
 		first, second := config(t, "b"), config(t, "c")
@@ -65,7 +65,7 @@ func TestADrillStartsNoUnitThatItCannotConfine(t *testing.T) {
 
 func TestADrillThatAllowsAllNetworksRunsItsUnits(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		live := start(t, config(t, "a"), nil)
 		deployWeb(t, live, "")
 		cfg, runner := config(t, "b"), memory.New()

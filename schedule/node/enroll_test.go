@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -74,7 +74,7 @@ func (m *unattended) wantOutside(problem string) {
 
 func TestEnrolledMachinesFormOneClusterOnce(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, b := newUnattended(t, "a"), newUnattended(t, "b")
 		key := must(jointoken.NewKey(1, time.Now().Add(time.Hour)))
 		a.JoinKey, a.Peers = key.String(), []string{b.address()}
@@ -115,7 +115,7 @@ func TestEnrolledMachinesFormOneClusterOnce(t *testing.T) {
 
 func TestAnEnrollmentReportsARefusal(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, b := start(t, config(t, "a"), nil), newUnattended(t, "b")
 		b.use(must(a.Invite(t.Context(), -time.Second)))
 		if err := b.boot(); !errors.Is(err, trust.ErrRefused) {
@@ -130,7 +130,7 @@ func TestAnEnrollmentReportsARefusal(t *testing.T) {
 
 func TestAnEnrollmentContinuesAfterAPowerCut(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a, b := newUnattended(t, "a"), newUnattended(t, "b")
 		// cutBeforeStart leaves a machine that is in the cluster and has never run.
 		cutBeforeStart := func(m *unattended) trust.Machine {
@@ -174,7 +174,7 @@ func TestAnEnrollmentContinuesAfterAPowerCut(t *testing.T) {
 
 func TestAnEnrollmentReplacesNoFilesAndTrustsNoDamagedRecord(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		m := newUnattended(t, "a")
 		data := filepath.Join(m.cfg.Dir, "data")
 		check(os.MkdirAll(data, 0o700))

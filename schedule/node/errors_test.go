@@ -6,14 +6,14 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
 func TestTheErrorsOfTheClientHaveKinds(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		want := func(err, kind error) {
 			t.Helper()
 			if !errors.Is(err, kind) {

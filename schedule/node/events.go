@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/reboot"
@@ -42,7 +42,7 @@ func (n *Node) recordStart(ctx context.Context) error {
 		return nil
 	}
 	text := fmt.Sprintf("%s runs Strake %s (%.7s)", self.Name, r.Version, r.Program)
-	if version, _, err := release.Running("/"); err == nil && release.IsImage("/") {
+	if version, _, err := oschannel.Running("/"); err == nil && oschannel.IsImage("/") {
 		text += " on version " + version + " of the operating system"
 	}
 	var events []record.Event

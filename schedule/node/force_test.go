@@ -8,14 +8,14 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
 func TestForceLeaveEndsANodeThatCannotHandOver(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		for _, name := range []string{"pinned", "removed"} {

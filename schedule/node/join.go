@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -226,7 +225,9 @@ func (n *Node) completeEntry(ctx context.Context) error {
 }
 
 // lockDir opens a directory, and locks it until it is closed. It does not wait.
-func lockDir(path string) (*filelock.File, error) { return filelock.Open(path, os.O_RDONLY, 0) }
+func lockDir(path string) (*atomicfile.LockedFile, error) {
+	return atomicfile.Lock(path, os.O_RDONLY, 0)
+}
 
 // describe sets the defaults of Self.
 func (c *Config) describe(ctx context.Context) error {

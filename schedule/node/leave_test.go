@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
@@ -32,7 +32,7 @@ func departures(t testing.TB, n *node.Node, id string) (kinds []record.EventKind
 
 func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		for _, way := range []struct {
@@ -64,7 +64,7 @@ func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 
 func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		b := start(t, config(t, "b"), a)
@@ -99,7 +99,7 @@ func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 
 func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		deployWeb(t, a, "Pin=first\n[Service]\nStateDirectory=rows\n")
@@ -119,7 +119,7 @@ func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
 // The program strake calls Init, and another process calls Open.
 func TestAMachineThatJoinsAgainTakesUnitsAndMovesNone(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		a := start(t, config(t, "a"), nil)
 		deployWeb(t, a, "HealthGrace=1s")
@@ -150,7 +150,7 @@ func TestAMachineThatJoinsAgainTakesUnitsAndMovesNone(t *testing.T) {
 
 func TestAMissingDirectoryAppearsWholeOrNotAtAll(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		cfg := config(t, "a")
 		parent := cfg.Dir
 		cfg.Dir = filepath.Join(parent, "machine")

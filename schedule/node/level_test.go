@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -49,7 +49,7 @@ func lowerLevel(t testing.TB, nodes []*node.Node, configs []node.Config) {
 
 func TestAnOldClusterRunsOnlyItsStoreUntilItsLevelRises(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		const way = "the cluster has level 6, and this version needs level 7: upgrade all machines to version 0.5.0 first"
 		first, second := config(t, "a"), config(t, "b")
 		first.Members = 1
@@ -80,7 +80,7 @@ func TestAnOldClusterRunsOnlyItsStoreUntilItsLevelRises(t *testing.T) {
 
 func TestAJoinRefusesAClusterWithoutTheCheckOfTheNetwork(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		first, second := config(t, "a"), config(t, "b")
 		a := start(t, first, nil)
 		second.Join = must(a.Invite(t.Context(), time.Hour))

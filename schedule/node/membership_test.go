@@ -8,7 +8,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/node"
@@ -16,7 +16,7 @@ import (
 
 func TestTheOnlyMemberHandsTheStoreToASpare(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, first, second := limited(t), config(t, "a"), config(t, "b")
 		first.Members = 1
 		a := start(t, first, nil)
@@ -40,7 +40,7 @@ func (slowClock) Describe(r *node.Report) { r.Time = r.Time.AddDate(0, 0, -100) 
 
 func TestStatusNamesAWrongClock(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		cfg := config(t, "b")
 		cfg.Program = slowClock{}
 		awaitStatus(t, start(t, cfg, start(t, config(t, "a"), nil)), "a up; b up; the clock of b shows [^;]*")
@@ -49,7 +49,7 @@ func TestStatusNamesAWrongClock(t *testing.T) {
 
 func TestAWitnessVotesAndRunsNothing(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, first, second, third := limited(t), config(t, "a"), config(t, "b"), config(t, "w")
 		third.Self.Witness, first.PageReaders = true, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 		wantError(t, node.Init(ctx, third), "can only join")
@@ -81,7 +81,7 @@ func TestAWitnessVotesAndRunsNothing(t *testing.T) {
 
 func TestSurvivorsGoOnWithoutTheLostMachines(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, first, second, third := limited(t), config(t, "a"), config(t, "b"), config(t, "c")
 		a := start(t, first, nil)
 		b, c := start(t, second, a), start(t, third, a)

@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/wording"
-	"github.com/strakeproject/strake/schedule/node/internal/memorykill"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
 // memoryWatch has the warnings about the units that have lost a process for lack of memory.
 type memoryWatch struct {
-	finder   memorykill.Finder    // owned by lookForMemoryKills
+	finder   hostinfo.MemoryKills // owned by lookForMemoryKills
 	kills    map[string]time.Time // likewise
 	warnings atomic.Pointer[[]record.Finding]
 }

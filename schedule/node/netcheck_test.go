@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -52,7 +52,7 @@ func (b behindFilter) Context() context.Context {
 
 func TestAJoinNeedsBothDirectionsAndKeepsItsTokenOtherwise(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		onA, onC := newFilter(t), newFilter(t)
 		a := start(onA, config(t, "a"), nil)
 		b := start(t, config(t, "b"), a)
@@ -89,7 +89,7 @@ func TestAJoinNeedsBothDirectionsAndKeepsItsTokenOtherwise(t *testing.T) {
 
 func TestAMachineThatIsDownKeepsNoOtherFromJoining(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		onAll := newFilter(t)
 		a := start(onAll, config(t, "a"), nil)
 		start(onAll, config(t, "b"), a)
@@ -103,9 +103,9 @@ func TestAMachineThatIsDownKeepsNoOtherFromJoining(t *testing.T) {
 
 func TestAJoinOverAFarNetworkProposesATiming(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		first := config(t, "a")
-		a := start(clustertest.On(t, first.Self.Addr), first, nil)
+		a := start(memnet.On(t, first.Self.Addr), first, nil)
 		for _, c := range []struct {
 			name      string
 			roundTrip time.Duration
@@ -114,12 +114,12 @@ func TestAJoinOverAFarNetworkProposesATiming(t *testing.T) {
 			{"near", time.Millisecond, nil},
 			{"far", 150 * time.Millisecond, []string{"The round trip to a takes 150ms. On such a network, run: strake timing 30s"}},
 		} {
-			clustertest.Network(t).SetLinks(c.roundTrip, 0)
+			memnet.NetworkOf(t).SetLinks(c.roundTrip, 0)
 			var got []string
 			cfg := config(t, c.name)
 			cfg.Join = must(a.Invite(t.Context(), time.Hour))
 			cfg.Notify = func(sentence string) { got = append(got, sentence) }
-			check(node.Init(clustertest.On(t, cfg.Self.Addr).Context(), cfg))
+			check(node.Init(memnet.On(t, cfg.Self.Addr).Context(), cfg))
 			if !slices.Equal(got, c.want) {
 				t.Errorf("at %v: got %q, want %q", c.roundTrip, got, c.want)
 			}
@@ -129,9 +129,9 @@ func TestAJoinOverAFarNetworkProposesATiming(t *testing.T) {
 
 func TestTheInviterCallsNoHostBackWithoutAValidToken(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
-		stranger := clustertest.Addr()
+		stranger := memnet.Addr()
 		l := must(sockets.Listen(t.Context(), netip.AddrPortFrom(stranger, 13381).String()))
 		defer l.Close()
 		go func() {
@@ -140,7 +140,7 @@ func TestTheInviterCallsNoHostBackWithoutAValidToken(t *testing.T) {
 			}
 		}()
 		expired := must(a.Invite(t.Context(), -time.Second))
-		client := http.Client{Transport: clustertest.Transport(t, must(trust.ParseToken(expired.Token)).TLS())}
+		client := http.Client{Transport: memnet.Transport(t, must(trust.ParseToken(expired.Token)).TLS())}
 		for token, want := range map[string]int{expired.Token: http.StatusForbidden, "": http.StatusBadRequest} {
 			for _, step := range []string{"describe", "call-back"} {
 				body := `{"Token": "` + token + `", "Machine": {"Name": "b", "ID": "b", "Addr": "` + stranger.String() + `"}}`

@@ -20,7 +20,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/httpserver"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/server"
@@ -30,8 +29,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/parts"
-	"github.com/strakeproject/strake/schedule/internal/recorder"
-	"github.com/strakeproject/strake/schedule/node/internal/disk"
+	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
@@ -57,12 +55,12 @@ type Node struct {
 	units     *parts.Set
 	processes *process.Runner // the default runner, or nil
 	probe     netcheck.Probe
-	events    *recorder.Recorder
+	events    *recordstore.Recorder
 	alerts    *alert.Watcher
 	router    *router.Router
 	drill     drill
 	usage     usage.Recorder
-	disks     disk.Watcher
+	disks     hostinfo.DiskWatcher
 	memory    memoryWatch
 	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
@@ -102,8 +100,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.disks = disk.Watcher{Patience: election.Scale(n.cfg.ElectionTimeout, 10*time.Second), Sys: "/sys", Proc: "/proc", Lent: freeInPool}
-	n.events = recorder.New(n.registry, n.cfg.Logger)
+	n.disks = hostinfo.DiskWatcher{Patience: election.Scale(n.cfg.ElectionTimeout, 10*time.Second), Sys: "/sys", Proc: "/proc", Lent: freeInPool}
+	n.events = recordstore.NewRecorder(n.registry, n.cfg.Logger)
 	n.alerts, n.router = n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
 	if err = n.listen(ctx); err == nil {
@@ -240,7 +238,7 @@ func (n *Node) run(ctx context.Context) error {
 	defer stopStore()
 
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
+	tasks.Go(func() error { return sockets.ServeHTTP(ctx, n.public, n.handler()) })
 	if n.socket != nil {
 		tasks.Go(func() error { return n.units.API.Serve(ctx, n.socket) })
 	}

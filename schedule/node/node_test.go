@@ -18,7 +18,7 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -34,7 +34,7 @@ import (
 
 // config returns a machine at a loopback address of its own.
 func config(t testing.TB, name string) node.Config {
-	addr := clustertest.Addr()
+	addr := memnet.Addr()
 	return node.Config{
 		Dir: t.TempDir(), Self: trust.Machine{Name: name, ID: name, Addr: addr}, Ports: node.Ports{Client: 13379, Peer: 13380, API: 13381},
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
@@ -108,7 +108,7 @@ func wantError(t testing.TB, err error, text string) {
 
 func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, first := limited(t), config(t, "a")
 		a := start(t, first, nil)
 		deployWeb(t, a, "")
@@ -138,7 +138,7 @@ func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 
 func TestNoUnitWorksOnAMachineThatDoesNotRespond(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		start(t, config(t, "b"), a)
 		c := start(t, config(t, "c"), a)
@@ -152,7 +152,7 @@ func TestNoUnitWorksOnAMachineThatDoesNotRespond(t *testing.T) {
 
 func TestAMachineWithAUnitThatCannotMoveStays(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		start(t, config(t, "b"), a)
 		deployWeb(t, a, "MachineID=a")
@@ -163,7 +163,7 @@ func TestAMachineWithAUnitThatCannotMoveStays(t *testing.T) {
 
 func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, first, second := limited(t), config(t, "a"), config(t, "b")
 		a := start(t, first, nil)
 		b := start(t, second, a)
@@ -214,7 +214,7 @@ func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
 
 func TestABadConfigSpendsNoInviteAndHarmsNoNode(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		first, second := config(t, "a"), config(t, "b")
 		a := start(t, first, nil)
 		second.Join = must(a.Invite(t.Context(), time.Hour))

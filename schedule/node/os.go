@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
@@ -223,9 +223,9 @@ func (u OSUpdates) Rollback(ctx context.Context) (version string, err error) {
 	if len(s.Rollouts) > 1 {
 		return "", fmt.Errorf("name one of the channels: %s", strings.Join(slices.Sorted(maps.Keys(s.Rollouts)), ", "))
 	}
-	newest := slices.MaxFunc(s.Machines, func(a, b rollout.Machine) int { return release.Compare(a.Running, b.Running) })
+	newest := slices.MaxFunc(s.Machines, func(a, b rollout.Machine) int { return oschannel.Compare(a.Running, b.Running) })
 	r := s.Rollouts[newest.Channel]
-	if version = newest.Running; release.Compare(r.Target.Version, version) > 0 && (len(r.Admitted) > 0 || r.Failure.Version != "") {
+	if version = newest.Running; oschannel.Compare(r.Target.Version, version) > 0 && (len(r.Admitted) > 0 || r.Failure.Version != "") {
 		// The user means the version that is on its way or has just failed, and not the good one before it.
 		version = r.Target.Version
 	}

@@ -19,7 +19,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/reboot/updateengine"
@@ -147,7 +147,7 @@ func TestTheUpdateServiceOfAMachineAloneAnswersLikeUpdateEngine(t *testing.T) {
 
 func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx := limited(t)
 		cfg := config(t, "a")
 		im := &image{disk: rollout.Versions{Running: "1"}}
@@ -207,7 +207,7 @@ func TestAMachineThatHasUpdatedBeforeItJoinedCanRollBack(t *testing.T) {
 
 func awaitPage(t testing.TB, n *node.Node, cfg node.Config, want string) {
 	t.Helper()
-	browser := http.Client{Transport: clustertest.Transport(t, n.Identity().Client())}
+	browser := http.Client{Transport: memnet.Transport(t, n.Identity().Client())}
 	defer browser.CloseIdleConnections()
 	if err := wait.Until(limited(t), func() error {
 		response := must(browser.Get("https://" + netip.AddrPortFrom(cfg.Self.Addr, cfg.Ports.API).String()))

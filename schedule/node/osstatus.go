@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
@@ -45,10 +45,10 @@ func (s Status) Systems() (all []page.System) {
 }
 
 func describeOS(ctx context.Context, r *fullReport) {
-	if !release.IsImage("/") {
+	if !oschannel.IsImage("/") {
 		return
 	}
-	r.OS, _, _ = release.Running("/") // the update service reports a failure
+	r.OS, _, _ = oschannel.Running("/") // the update service reports a failure
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	conn, err := updateengine.Dial(ctx)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
@@ -62,7 +62,7 @@ func wantNoGreen(t testing.TB, n *node.Node, reason string) {
 
 func TestNothingIsGreenAfterAnOutageUntilTheMachineConfirmsIt(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		configs := []node.Config{config(t, "a"), config(t, "b"), config(t, "c")}
 		configs[2].TTL = 5 * time.Minute
 		a := start(t, configs[0], nil)
@@ -89,7 +89,7 @@ func TestNothingIsGreenAfterAnOutageUntilTheMachineConfirmsIt(t *testing.T) {
 
 func TestAStopFailsIfTheMachineOfALoadedUnitIsSilent(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		start(t, config(t, "b"), a)
 		c := start(t, config(t, "c"), a)

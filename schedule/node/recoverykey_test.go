@@ -11,8 +11,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
@@ -20,7 +20,7 @@ import (
 
 func TestBackupsWaitForTheRecoveryKey(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		address := filepath.Join(t.TempDir(), "restic")
 		_, closed := io.Pipe()

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/node"
@@ -82,7 +82,7 @@ func historyOf(t testing.TB, n *node.Node) record.BackupHistory {
 
 func TestEachRestoreBeginsAHistory(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		a := start(t, config(t, "a"), nil)
 		b := restoreAs(t, config(t, "b"), a, false)
 		second := historyOf(t, b)
@@ -107,7 +107,7 @@ func TestEachRestoreBeginsAHistory(t *testing.T) {
 
 func TestADrillSendsNoAlerts(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		var calls atomic.Int32
 		hook := serveWebhook(t, func(http.ResponseWriter, *http.Request) { calls.Add(1) })
 		alerting := func(name string) node.Config {

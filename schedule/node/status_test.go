@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
@@ -35,7 +35,7 @@ func (lateRunner) Start(context.Context, ...string) error { return errors.New("o
 
 func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		ctx, cfg := limited(t), config(t, "a")
 		runner := memory.New()
 		cfg.Runner = runner

@@ -14,8 +14,8 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
@@ -59,10 +59,10 @@ func newFarCluster(t testing.TB, machines int, adjust ...func(*node.Config)) *fa
 	return c
 }
 
-func (c *farCluster) on(i int) testing.TB { return clustertest.On(c.t, c.configs[i].Self.Addr) }
+func (c *farCluster) on(i int) testing.TB { return memnet.On(c.t, c.configs[i].Self.Addr) }
 
 func (c *farCluster) stall(i int, d time.Duration) {
-	clustertest.Network(c.t).Stall(c.configs[i].Self.Addr, d)
+	memnet.NetworkOf(c.t).Stall(c.configs[i].Self.Addr, d)
 }
 
 // deploy runs the given number of plain units for each machine, and one with AtMostOnce=.
@@ -222,18 +222,18 @@ func TestTheProposedTimingGrowsWithTheRoundTrip(t *testing.T) {
 
 func TestTenMinutesOfDelayLossAndStallsMoveNoUnit(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		const roundTrip = 150 * time.Millisecond
 		c := newFarCluster(t, 3)
 		c.deploy(2)
 		check(c.nodes[0].SetTiming(limited(t), node.ProposeTiming(roundTrip)))
 		c.wantCalm("ten minutes", func() {
-			clustertest.Network(t).SetLinks(roundTrip, 0.02)
+			memnet.NetworkOf(t).SetLinks(roundTrip, 0.02)
 			for i, end := 0, time.Now().Add(10*time.Minute); time.Now().Before(end); i++ {
 				c.stall(i%3, 5*time.Second)
 				time.Sleep(30*time.Second + 370*time.Millisecond) // each stall begins at another point of the heartbeats
 			}
-			clustertest.Network(t).SetLinks(0, 0)
+			memnet.NetworkOf(t).SetLinks(0, 0)
 		})
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -243,7 +243,7 @@ func TestTenMinutesOfDelayLossAndStallsMoveNoUnit(t *testing.T) {
 
 func TestAStallMovesUnitsAtTheDefaultTiming(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 3)
 		c.deploy(2)
 		c.stall(2, 6*time.Second)
@@ -257,11 +257,11 @@ func TestAStallMovesUnitsAtTheDefaultTiming(t *testing.T) {
 func TestARestartOnAFarNetworkKeepsAllStates(t *testing.T) {
 	t.Parallel()
 	for _, timing := range []time.Duration{node.DefaultTiming, 30 * time.Second} {
-		clustertest.Run(t, func(t testing.TB) {
+		memnet.Run(t, func(t testing.TB) {
 			c := newFarCluster(t, 4)
 			c.deploy(10)
 			check(c.nodes[0].SetTiming(limited(t), timing))
-			clustertest.Network(t).SetLinks(300*time.Millisecond, 0)
+			memnet.NetworkOf(t).SetLinks(300*time.Millisecond, 0)
 			for i := range c.nodes {
 				c.wantCalm(fmt.Sprint("restart of machine ", i, " at the timing ", timing), func() {
 					check(c.nodes[i].Close(limited(t)))
@@ -277,11 +277,11 @@ func TestARestartOnAFarNetworkKeepsAllStates(t *testing.T) {
 
 func TestAStatusTakesFewRoundTrips(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 4)
 		c.deploy(3)
 		check(c.nodes[0].SetTiming(limited(t), 30*time.Second))
-		clustertest.Network(t).SetLinks(300*time.Millisecond, 0)
+		memnet.NetworkOf(t).SetLinks(300*time.Millisecond, 0)
 		for i := range 5 * len(c.nodes) {
 			time.Sleep(1130 * time.Millisecond)
 			i %= len(c.nodes)
@@ -302,7 +302,7 @@ func TestAStatusTakesFewRoundTrips(t *testing.T) {
 
 func TestAllMachinesFollowTheTiming(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 4)
 		c.deploy(2)
 		for _, bad := range []time.Duration{0, -time.Minute, 9 * time.Second, 10500 * time.Millisecond, time.Hour} {
@@ -344,7 +344,7 @@ func TestAllMachinesFollowTheTiming(t *testing.T) {
 
 func TestTheStoreFollowsTheTiming(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 3)
 		// outage stalls each machine in turn, and returns the longest time without a write.
 		outage := func(timing time.Duration) (longest time.Duration) {
@@ -375,7 +375,7 @@ func TestTheStoreFollowsTheTiming(t *testing.T) {
 
 func TestTheSettingsOfAMachineWinOverTheTiming(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 3, func(cfg *node.Config) {
 			switch cfg.Self.Name {
 			case "a":
@@ -404,7 +404,7 @@ func TestTheSettingsOfAMachineWinOverTheTiming(t *testing.T) {
 func TestAChangeOfTheTimingWhileAMachineIsCutOffRunsNoUnitTwice(t *testing.T) {
 	t.Parallel()
 	for _, timings := range [][2]time.Duration{{2 * time.Minute, node.DefaultTiming}, {node.DefaultTiming, 2 * time.Minute}} {
-		clustertest.Run(t, func(t testing.TB) {
+		memnet.Run(t, func(t testing.TB) {
 			c := newFarCluster(t, 4)
 			check(c.nodes[0].SetTiming(limited(t), timings[0]))
 			reg := recordstore.New(c.nodes[0].Store(), recordstore.Config{})
@@ -434,7 +434,7 @@ func (blindRunner) States(context.Context) ([]unit.State, error) { return nil, e
 
 func TestTheStatesOfTheLastProcessPassNoTrial(t *testing.T) {
 	t.Parallel()
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		c := newFarCluster(t, 1)
 		c.deploy(1)
 		check(c.nodes[0].SetTiming(limited(t), time.Minute))

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/unit"
 )
@@ -187,4 +187,4 @@ func (g VolumeGroup) backupTime() time.Time {
 }
 
 // IsInFuture reports whether the time of the point is after now, so that one of the two clocks is wrong.
-func (p RecoveryPoint) IsInFuture(now time.Time) bool { return agreed.IsInFuture(p.Time, now) }
+func (p RecoveryPoint) IsInFuture(now time.Time) bool { return stored.IsInFuture(p.Time, now) }

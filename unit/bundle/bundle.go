@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -373,7 +373,7 @@ func (b *bundler) addPath(name, file string, mounted bool) error {
 			text, err = fs.ReadFile(b.dir, file)
 		}
 		if b.files[name] = string(text); !mounted {
-			b.files[name] = plaintext.TrimBOM(string(text))
+			b.files[name] = usertext.TrimBOM(string(text))
 		}
 	}
 	if mounted {

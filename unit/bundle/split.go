@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 )
@@ -48,7 +48,7 @@ func split(dir fs.FS, name string) (parts []*source, err error) {
 		return nil, err
 	}
 	line := 0
-	unix := plaintext.Normalize(string(text))
+	unix := usertext.Normalize(string(text))
 	for _, part := range separator.Split("\n"+unix, -1) {
 		fault := func(reason string) error {
 			first := max(line, 1)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 const noMapping = "the key has no mapping to Podman and systemd: remove it, or reset it in an override file"
@@ -86,7 +86,7 @@ func (s *sources) checkExtensions(value any, at []string, isService bool) {
 		switch {
 		case key == "x-fleet" && !isService && (at != nil || !isAnchor):
 			s.fail(append(slices.Clip(at), key), "it has no effect here: put it directly into a service")
-		case key != "x-fleet" && isService && spelling.Suggest(key, []string{"x-fleet"}) != "":
+		case key != "x-fleet" && isService && usertext.Suggest(key, []string{"x-fleet"}) != "":
 			s.warn(append(slices.Clip(at), key), `it is ignored, did you mean "x-fleet"?`)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -313,7 +313,7 @@ func (s service) addFleetOptions() {
 			values = []any{options[key]}
 		}
 		if !slices.Contains(unit.OptionNames(), key) {
-			s.refuse(origin, "this is not the name of an option, such as %s", cmp.Or(spelling.Suggest(key, unit.OptionNames()), "Copies"))
+			s.refuse(origin, "this is not the name of an option, such as %s", cmp.Or(usertext.Suggest(key, unit.OptionNames()), "Copies"))
 			continue
 		}
 		for _, value := range withoutBlanks(values) {

@@ -18,7 +18,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/filelock"
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
@@ -44,7 +44,7 @@ type Runner struct {
 	dir      string
 	maxBytes int64
 	log      *slog.Logger
-	lock     *filelock.File // holds the lock on dir; nil without dir
+	lock     *atomicfile.LockedFile // holds the lock on dir; nil without dir
 	children *children
 
 	supervisors sync.WaitGroup
@@ -114,8 +114,8 @@ func (r *Runner) openDir(ctx context.Context) (err error) {
 	if err := os.MkdirAll(filepath.Join(r.dir, "journal"), 0o700); err != nil {
 		return err
 	}
-	lock, err := filelock.Open(filepath.Join(r.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if errors.Is(err, filelock.ErrLocked) {
+	lock, err := atomicfile.Lock(filepath.Join(r.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, atomicfile.ErrLocked) {
 		return fmt.Errorf("%s belongs to a running process runner: %w", r.dir, err)
 	} else if err != nil {
 		return err

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/apparmor"
 	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
@@ -44,8 +43,8 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 	if ids := ownerIDs(); ids != "" {
 		facts[ownerIDsFact] = ids
 	}
-	if apparmor.BlocksSignals(os.DirFS("/")) {
-		facts[apparmor.Fact] = apparmor.Blocks
+	if podmanhost.AppArmorBlocksSignals(os.DirFS("/")) {
+		facts[podmanhost.AppArmorFact] = podmanhost.AppArmorBlocks
 	}
 	return facts, err
 }

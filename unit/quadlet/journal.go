@@ -9,8 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/logfilter"
-	"github.com/strakeproject/strake/internal/logorder"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
@@ -28,9 +27,9 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	}
 	return func(yield func(unit.JournalEntry, error) bool) {
 		begin := time.Now()
-		cursors := map[string]*logorder.Cursor{}
+		cursors := map[string]*logs.Cursor{}
 		for _, service := range r.loggingServices(name) {
-			cursors[service] = new(logorder.Cursor)
+			cursors[service] = new(logs.Cursor)
 		}
 		limit := cmp.Or(opts.Lines, 10)
 		var past []unit.JournalEntry
@@ -79,19 +78,19 @@ func linesOf(name string, lines iter.Seq2[unit.JournalEntry, error]) iter.Seq2[u
 func isNoEvent(line unit.JournalEntry) bool { return line.Identifier != "podman" }
 
 // mergeJournals yields the past lines of several services by time, and advances their cursors.
-func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logorder.Cursor, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logs.Cursor, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	opts.Follow = false
 	services := slices.Sorted(maps.Keys(cursors))
-	return logorder.Merge(ctx, len(services), func(ctx context.Context, i int) iter.Seq[logorder.Line[unit.JournalEntry]] {
+	return logs.Merge(ctx, len(services), func(ctx context.Context, i int) iter.Seq[logs.Line[unit.JournalEntry]] {
 		read := func(o unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 			return r.runner.Journal(ctx, services[i], o)
 		}
-		return func(yield func(logorder.Line[unit.JournalEntry]) bool) {
-			for line, err := range logfilter.Only(isNoEvent, opts, read) {
+		return func(yield func(logs.Line[unit.JournalEntry]) bool) {
+			for line, err := range logs.Only(isNoEvent, opts, read) {
 				if err == nil {
 					cursors[services[i]].Advance(line.Time, line.Message)
 				}
-				if !yield(logorder.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}) {
+				if !yield(logs.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}) {
 					return
 				}
 			}
@@ -101,18 +100,18 @@ func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logorder
 
 // followJournals yields the lines behind the cursors by time. A service that the unit gets later starts at begin.
 // The sequence ends with the journal of any service, so that the caller can notice the gap.
-func (r *Runner) followJournals(ctx context.Context, name string, cursors map[string]*logorder.Cursor, since, begin time.Time) iter.Seq2[unit.JournalEntry, error] {
+func (r *Runner) followJournals(ctx context.Context, name string, cursors map[string]*logs.Cursor, since, begin time.Time) iter.Seq2[unit.JournalEntry, error] {
 	return func(yield func(unit.JournalEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		lines := make(chan logorder.Line[unit.JournalEntry])
+		lines := make(chan logs.Line[unit.JournalEntry])
 		var readers sync.WaitGroup
-		follow := func(service string, cursor *logorder.Cursor) {
+		follow := func(service string, cursor *logs.Cursor) {
 			defer cancel()
 			opts := unit.JournalOptions{Lines: -1, Follow: true, Since: cmp.Or(cursor.Time(), since)}
 			isNew := cursor.Resume()
 			for line, err := range r.runner.Journal(ctx, service, opts) {
 				if err != nil || isNew(line.Time, line.Message) {
-					lines <- logorder.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}
+					lines <- logs.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}
 				}
 			}
 		}
@@ -123,7 +122,7 @@ func (r *Runner) followJournals(ctx context.Context, name string, cursors map[st
 			for wait.Sleep(ctx, serviceRecheck) == nil {
 				for _, service := range r.loggingServices(name) {
 					if cursors[service] == nil {
-						cursor := new(logorder.Cursor)
+						cursor := new(logs.Cursor)
 						cursor.Advance(begin, "")
 						cursors[service] = cursor
 						readers.Go(func() { follow(service, cursor) })
@@ -138,6 +137,6 @@ func (r *Runner) followJournals(ctx context.Context, name string, cursors map[st
 			for range lines { // until the readers have ended
 			}
 		}()
-		logorder.Sort(lines)(yield)
+		logs.Sort(lines)(yield)
 	}
 }

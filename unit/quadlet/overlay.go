@@ -9,13 +9,13 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-func checkOverlay(o *containernet.Overlay) error {
+func checkOverlay(o *podmanhost.Overlay) error {
 	if o != nil && (!podman.IsDomain(strings.TrimSuffix(o.Domain, ".")) || o.Range == nil || o.Define == nil) {
 		return fmt.Errorf("quadlet config: Overlay needs Range, Define and a valid Domain, and has the domain %q", o.Domain)
 	}
@@ -86,7 +86,7 @@ func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
 }
 
 // addressBelow returns the address of the container that a conmon process watches.
-func addressBelow(o *containernet.Overlay, conmon int) (netip.Addr, error) {
+func addressBelow(o *podmanhost.Overlay, conmon int) (netip.Addr, error) {
 	all, err := o.Range()
 	if err != nil {
 		return netip.Addr{}, err

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/containernet"
+	"github.com/strakeproject/strake/internal/podmanhost"
 )
 
 const networks = "\n-- shop.network --\n[Network]\nDriver=overlay\n-- blog.network --\n[Network]\nDriver=overlay\n-- local.network --\n[Network]\n"
@@ -24,7 +24,7 @@ func (b *bench) withOverlay(define func(string) error) (input string) {
 	if err := os.WriteFile(b.cfg.Generator, []byte(script), 0o700); err != nil {
 		b.t.Fatal(err)
 	}
-	b.cfg.Overlay = &containernet.Overlay{Domain: "x", Define: define, Range: func() (netip.Prefix, error) { return netip.ParsePrefix("10.244.0.0/16") }}
+	b.cfg.Overlay = &podmanhost.Overlay{Domain: "x", Define: define, Range: func() (netip.Prefix, error) { return netip.ParsePrefix("10.244.0.0/16") }}
 	b.open()
 	return input
 }

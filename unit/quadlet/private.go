@@ -13,8 +13,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -95,9 +95,9 @@ const (
 
 // Forwards yields the Forwards of all running containers until ctx ends. The caller puts them into the kernel. It
 // yields after each change and at least every two seconds, so the caller can repair its rules. Only one loop may run.
-func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward] {
-	return func(yield func([]containernet.Forward) bool) {
-		var last []containernet.Forward
+func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]podmanhost.Forward] {
+	return func(yield func([]podmanhost.Forward) bool) {
+		var last []podmanhost.Forward
 		var due time.Time
 		for ctx.Err() == nil {
 			delay := wait.UntilBeat(forwardInterval)
@@ -123,7 +123,7 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward]
 	}
 }
 
-func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []containernet.Forward, hasYoung bool) {
+func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []podmanhost.Forward, hasYoung bool) {
 	for _, s := range states {
 		q := r.quadlet(s.Name)
 		if q == nil || !s.Private.IsValid() {
@@ -133,7 +133,7 @@ func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []conta
 		if !run.addr.IsValid() { // the next run has just begun
 			continue
 		}
-		f := containernet.Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
+		f := podmanhost.Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
 		if !ports.IsClosed {
 			hasYoung = hasYoung || time.Since(run.began) < youth
 			for _, port := range r.listenersOf(ctx, q, run) {

@@ -30,8 +30,8 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/images"
@@ -61,7 +61,7 @@ type Config struct {
 	// [unit.ErrInProgress], and go on with the others. Default: they wait, up to 30 seconds for each call.
 	Patience time.Duration
 	// Overlay is opaque. Package node sets it. Default: Load refuses networks with Driver=overlay.
-	Overlay *containernet.Overlay
+	Overlay *podmanhost.Overlay
 	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
 	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
 	Address netip.Addr

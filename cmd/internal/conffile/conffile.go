@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/plaintext"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // Line is a line that is not empty, a comment or a section header.
@@ -33,7 +33,7 @@ func Parse(text, trailing string) ([]Line, error) {
 	}
 	var lines []Line
 	section := ""
-	for i, text := range strings.Split(plaintext.UnixLines(text), "\n") {
+	for i, text := range strings.Split(usertext.UnixLines(text), "\n") {
 		text = strings.TrimSpace(strings.TrimLeft(text, "\ufeff")) // joined files have a mark in the middle
 		if text == "" || text[0] == '#' || text[0] == ';' {
 			continue

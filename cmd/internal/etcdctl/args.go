@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/cmd/internal/goflags"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // normalise converts a command line of etcdctl 3.4 to the form that kong expects: the command,
@@ -108,7 +108,7 @@ func unknownCommand(node *kong.Node, name string) error {
 	for _, c := range node.Children {
 		known = append(known, c.Name)
 	}
-	if meant := spelling.Suggest(name, known); meant != "" {
+	if meant := usertext.Suggest(name, known); meant != "" {
 		return fmt.Errorf("%w\ndid you mean %q?", err, meant)
 	}
 	return err

@@ -16,7 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
-	"github.com/strakeproject/strake/internal/httpserver"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/overlay/daemon"
@@ -126,9 +126,9 @@ func (c *runCmd) Run(ctx context.Context, g *globals) error {
 		if err != nil {
 			return fmt.Errorf("--healthz-port: %w", err)
 		}
-		tasks.Go(func() error { return httpserver.Serve(ctx, healthz, d) })
+		tasks.Go(func() error { return sockets.ServeHTTP(ctx, healthz, d) })
 	}
-	tasks.Go(func() error { return httpserver.Serve(ctx, status, d) })
+	tasks.Go(func() error { return sockets.ServeHTTP(ctx, status, d) })
 	tasks.Go(func() error { return service.Watchdog(ctx, log) })
 	tasks.Go(func() error { return d.Run(ctx) })
 	return tasks.Wait()

@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 )
 
 // normalize converts a command line of fleet 1.0 into one that kong can parse:
@@ -142,7 +142,7 @@ func findCommand(model *kong.Node, prefix string) (*kong.Node, error) {
 	switch len(found) {
 	case 0:
 		err := fmt.Errorf("unknown command %q for %q", prefix, "fleetctl")
-		if similar := spelling.Suggest(prefix, known); similar != "" {
+		if similar := usertext.Suggest(prefix, known); similar != "" {
 			err = fmt.Errorf("%w\ndid you mean %q?", err, similar)
 		}
 		return nil, err

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/logfilter"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
@@ -131,7 +131,7 @@ type programLines struct {
 // Journal counts only the lines that it yields.
 func (p programLines) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	isWanted := func(e unit.JournalEntry) bool { return p.isFromProgram(name, e) }
-	return logfilter.Only(isWanted, opts, func(o unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+	return logs.Only(isWanted, opts, func(o unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 		return p.JournalSource.Journal(ctx, machine, name, o)
 	})
 }

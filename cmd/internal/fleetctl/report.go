@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/lastlines"
+	"github.com/strakeproject/strake/internal/logs"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -128,8 +128,8 @@ func (a *app) failWithResult(ctx context.Context, prefix string, err error, resu
 			a.note("  see: fleetctl explain %s", e.Unit)
 		case e.Verdict.Machine != "" && e.Verdict.Cause != record.CauseRefused && e.Verdict.Kind != record.Unknown:
 			reading, cancel := context.WithTimeout(ctx, 5*time.Second)
-			journal := a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: lastlines.Searched})
-			lines, _ := lastlines.Select(journal, func(e unit.JournalEntry) string { return e.Message }) // the reason is printed already
+			journal := a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: logs.SearchedLines})
+			lines, _ := logs.LastLines(journal, func(e unit.JournalEntry) string { return e.Message }) // the reason is printed already
 			for _, line := range lines {
 				a.note("  %s", line)
 			}

@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
 	strakeyaml "github.com/strakeproject/strake/internal/settings"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/record"
@@ -147,7 +147,7 @@ func (s *settings) warn(log *slog.Logger, flags *kong.Node, path string, file co
 		case line.Section != "":
 			log.Warn("ignoring a key below a section: remove the section header", "section", line.Section)
 		case !slices.Contains(known, line.Key):
-			if meant := spelling.Suggest(line.Key, known); meant != "" {
+			if meant := usertext.Suggest(line.Key, known); meant != "" {
 				log = log.With("suggestion", meant)
 			}
 			log.Warn("unknown key in the configuration file")

@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/login1"
@@ -86,7 +86,7 @@ func loadVariables(path string) error {
 	values := map[string]string{}
 	for _, line := range lines {
 		warn := func(reason string) { fmt.Fprintf(os.Stderr, "%s: line %d: ignored: %s\n", path, line.Number, reason) }
-		switch meant := spelling.Suggest(line.Key, known); {
+		switch meant := usertext.Suggest(line.Key, known); {
 		case slices.Contains(known, line.Key):
 			values[line.Key] = line.Value
 		case line.Key == "" || strings.ContainsAny(line.Key, " \t"):

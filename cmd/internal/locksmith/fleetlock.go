@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/httpserver"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
@@ -80,7 +80,7 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 	}
 	log.Info("serving FleetLock", "addr", l.Addr())
 	service.Notify(log, "READY=1")
-	return httpserver.Serve(ctx, l, server)
+	return sockets.ServeHTTP(ctx, l, server)
 }
 
 // guard protects the units of fleet, and the members of etcd whose peer URL has the address of a machine.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/distro"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/node/install"
@@ -115,7 +115,7 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	if cfg.Reboot.Enabled {
 		fmt.Printf("It reboots by itself if an update needs that (window: %s). To change this, see %s.\n", cmp.Or(cfg.Reboot.Windows, "any time"), configFile)
 	}
-	if !self.Witness && !release.IsImage("/") {
+	if !self.Witness && !oschannel.IsImage("/") {
 		fmt.Print(distro.Advice(os.DirFS("/")))
 	}
 	s, err := c.Status(ctx)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -21,7 +21,7 @@ const partOldSettings node.Part = "settings of fleet and locksmith"
 // oldFiles have the variables of fleetd and locksmithd. A later file wins, and configFile wins over all.
 // coreos-cloudinit writes the drop-ins: the last one if strake is installed, else the others.
 var oldFiles = []string{
-	"usr/share/flatcar/update.conf", "usr/share/coreos/update.conf", release.InstallFile,
+	"usr/share/flatcar/update.conf", "usr/share/coreos/update.conf", oschannel.InstallFile,
 	"etc/flatcar/update.conf", "etc/coreos/update.conf",
 	"etc/systemd/system/fleet.service.d/20-cloudinit.conf", "etc/systemd/system/locksmithd.service.d/20-cloudinit.conf",
 	"run/systemd/system/fleet.service.d/20-cloudinit.conf", "run/systemd/system/locksmithd.service.d/20-cloudinit.conf",
@@ -124,10 +124,10 @@ func (c *config) set(name string, all variables) (err error) {
 func (c *config) setUpdate(name, value string) (err error) {
 	switch name {
 	case "GROUP":
-		c.updates.Channel, err = value, release.CheckChannel(value)
+		c.updates.Channel, err = value, oschannel.CheckChannel(value)
 	case "SERVER":
 		if value != "disabled" {
-			c.updates.Server, err = strings.TrimRight(value, "/"), release.CheckServer(value)
+			c.updates.Server, err = strings.TrimRight(value, "/"), oschannel.CheckServer(value)
 		}
 	case "SOAK":
 		c.updates.Soak, err = time.ParseDuration(value)

@@ -22,18 +22,18 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/reboot/rollout"
 )
 
 // stageTimeout allows for a gigabyte at 1 Mbit/s. systemd-sysupdate itself ends a download that stalls.
 const stageTimeout = 3 * time.Hour
 
-func (im Image) list(ctx context.Context, url string) (release.List, error) {
-	if err := release.CheckServer(url); err != nil {
+func (im Image) list(ctx context.Context, url string) (oschannel.List, error) {
+	if err := oschannel.CheckServer(url); err != nil {
 		return nil, err
 	}
-	return release.Channel{URL: url, Keyring: im.Keyring}.List(ctx)
+	return oschannel.Channel{URL: url, Keyring: im.Keyring}.List(ctx)
 }
 
 // Available implements [rollout.Image].
@@ -73,12 +73,12 @@ func sizeOf(ctx context.Context, url string) int64 {
 // Stage implements [rollout.Image].
 func (im Image) Stage(ctx context.Context, url, version string, progress func(float64)) error {
 	d, err := im.read(ctx)
-	switch err = cmp.Or(err, release.CheckVersion(version)); {
+	switch err = cmp.Or(err, oschannel.CheckVersion(version)); {
 	case err != nil:
 		return err
 	case d.running.counter != good:
 		return rollout.ErrTrial
-	case release.Compare(version, d.Running) <= 0:
+	case oschannel.Compare(version, d.Running) <= 0:
 		return fmt.Errorf("version %s is not newer than %s", version, d.Running)
 	}
 	if list, err := im.list(ctx, url); err != nil {

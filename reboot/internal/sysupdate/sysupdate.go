@@ -29,7 +29,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/reboot/rollout"
 )
 
@@ -48,7 +48,7 @@ func (im Image) path(name string) string { return filepath.Join(cmp.Or(im.Root, 
 
 // IsInstalled reports whether the machine runs the image from a disk, and not from an ISO or the network.
 func (im Image) IsInstalled() bool {
-	if !release.IsImage(im.path("")) {
+	if !oschannel.IsImage(im.path("")) {
 		return false
 	}
 	line, _ := os.ReadFile(im.path("proc/cmdline")) // without it, Versions finds out
@@ -76,7 +76,7 @@ type disk struct {
 }
 
 func (im Image) read(ctx context.Context) (d disk, err error) {
-	if d.Running, d.Built, err = release.Running(im.path("")); err != nil {
+	if d.Running, d.Built, err = oschannel.Running(im.path("")); err != nil {
 		return d, err
 	}
 	boot, err := bootctl(ctx, "--print-boot-path")
@@ -101,12 +101,12 @@ func (im Image) read(ctx context.Context) (d disk, err error) {
 		return d, fmt.Errorf("%s has no kernel of the running version %s", d.dir, d.Running)
 	}
 	for _, k := range d.others {
-		switch isNewer := release.Compare(k.version, d.Running) > 0; {
+		switch isNewer := oschannel.Compare(k.version, d.Running) > 0; {
 		case isNewer && k.hasTry():
 			d.Next = k.version
 		case isNewer: // if it is good, the firmware or a person at the boot menu has passed it over
 			d.Failed = k.version
-		case k.counter == good && release.Compare(k.version, d.Previous) > 0:
+		case k.counter == good && oschannel.Compare(k.version, d.Previous) > 0:
 			d.Previous = k.version
 		}
 	}
@@ -181,7 +181,7 @@ func (d disk) setCounter(counter string) error {
 // removeAbove removes the kernels of all higher versions, except the running one.
 func (d disk) removeAbove(version string) error {
 	for _, k := range d.others {
-		if release.Compare(k.version, version) > 0 {
+		if oschannel.Compare(k.version, version) > 0 {
 			if err := os.Remove(k.path); err != nil {
 				return err
 			}

@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/errkind"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -101,13 +101,13 @@ func (p *Progress) addInPlace(ctx context.Context, reg *recordstore.Registry, l 
 		case machines[at].Facts[label.PoolFact]+machines[at].Facts[label.PoolLacksFact] == "":
 			result.Error = host + " makes no backups, which need strake with systemd"
 		case coverage == layout.CoverageUndecided:
-			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
+			text, advice := transition.BackupUndecided(v.Name, v.Backup.Size)
 			result = record.Backup{Round: v.Backup.Round, Error: text + "\n  " + advice}
 		default:
 			result = v.Backup.Backup
 		}
-		if result.Cause == backupfault.Changing {
-			result.Error += "\n  " + backupfault.ChangingAdvice
+		if result.Cause == transition.BackupChanging {
+			result.Error += "\n  " + transition.BackupChangingAdvice
 		}
 		p.add("volume "+v.Name, result, round)
 	}

@@ -14,7 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/label"
@@ -196,19 +195,19 @@ func (k *Keeper) reasonOf(err error) string { return "on " + k.Machine.Name() + 
 func causeOf(err error) string {
 	switch {
 	case errors.Is(err, restic.ErrUnreachable):
-		return backupfault.Unreachable
+		return transition.BackupUnreachable
 	case errors.Is(err, restic.ErrDamaged):
-		return backupfault.Damaged
+		return transition.BackupDamaged
 	case errors.As(err, new(noRoomError)):
-		return backupfault.NoRoom
+		return transition.BackupNoRoom
 	case errors.As(err, new(badFileError)):
-		return backupfault.BadFile
+		return transition.BackupBadFile
 	case errors.As(err, new(badCopyError)):
-		return backupfault.BadCopy
+		return transition.BackupBadCopy
 	case errors.Is(err, filetree.ErrChanged):
-		return backupfault.Changing
+		return transition.BackupChanging
 	case errors.As(err, new(unsavableError)):
-		return backupfault.Unsavable
+		return transition.BackupUnsavable
 	}
 	return ""
 }

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/datamark"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -132,7 +131,7 @@ func (s *placeSaver) planSet(set []record.Volume, asked record.Repository) (isDu
 		return cmp.Or(cmp.Compare(a.Backup.Round, b.Backup.Round), a.Backup.Tested.Compare(b.Backup.Tested))
 	}).Backup
 	rest := time.Since(s.looked)
-	if b.Round >= asked.Round && b.Cause == backupfault.Changing && rest < changingPause {
+	if b.Round >= asked.Round && b.Cause == transition.BackupChanging && rest < changingPause {
 		return false, false
 	}
 	isDue, withTest = s.plan(b.Backup, asked, rest >= backupInterval-s.Interval/2, s.last)

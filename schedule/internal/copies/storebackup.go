@@ -15,7 +15,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/label"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -76,7 +75,7 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		s.unchanged = time.Time{}
 	}
 	state := r.Store
-	if state.Cause == backupfault.NoImage { // each try adds a backup of the store, so it waits for its hour
+	if state.Cause == transition.BackupNoImage { // each try adds a backup of the store, so it waits for its hour
 		state.Error = ""
 	}
 	isDue, withTest := s.plan(state, r, time.Since(s.unchanged) >= retryIntervals*s.Interval, s.last)
@@ -127,7 +126,7 @@ func (s *storeSaver) step(ctx context.Context, _ record.VolumeGroup) error {
 		transition.Concluded(&now.Store, o)
 		if b.errImages != nil {
 			now.Store.Error = s.reasonOf(b.errImages)
-			now.Store.Cause = backupfault.NoImage
+			now.Store.Cause = transition.BackupNoImage
 		}
 	}
 	o := s.conclude(&s.last, r.Round, false, nil)

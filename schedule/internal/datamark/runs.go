@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/agreed"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -126,7 +126,7 @@ func has(m record.Move, volume string, job record.Unit, run record.JobRun) bool 
 	case run.Started.IsZero():
 		return false
 	case m.Group.Undo != nil: // the jobs of the update have started just after the point, perhaps by another clock
-		return run.Hash == job.Hash.String() || run.Started.Before(m.Group.Time.Add(-agreed.MaxOffset))
+		return run.Hash == job.Hash.String() || run.Started.Before(m.Group.Time.Add(-stored.MaxClockOffset))
 	case run.Result != record.JobSucceeded:
 		return run.Started.Before(m.Group.Time)
 	}

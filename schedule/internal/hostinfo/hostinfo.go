@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package hostinfo finds out what the scheduler needs to know about this machine: its ID, its
-// address, its capacity, its architecture and the version of systemd.
+// Package hostinfo looks at this machine: its ID, address and capacity, the state of its disks, the activity of its
+// containers, and the kills for lack of memory.
 package hostinfo
 
 import (

@@ -1,4 +1,4 @@
-// Package nodeset has sets and counts of the scheduler's nodes. A node is a small integer.
+// Package nodeset has sets and counts of the scheduler's nodes, and the ports that are reserved on them. A node is a small integer.
 package nodeset
 
 import (

@@ -14,8 +14,8 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -79,7 +79,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 	if err != nil {
 		return nil, err
 	}
-	next, err := record.Unit{Name: u.Name, DesiredState: record.Launched}.WithFile(completed.WithVolumes(u.File, targets))
+	next, err := record.Unit{Name: u.Name, DesiredState: record.Launched}.WithFile(proposal.WithVolumes(u.File, targets))
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/strakeproject/strake/internal/containernet"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/backend"
@@ -24,7 +24,7 @@ type NodeConfig struct {
 	// DisableAgent keeps this machine out of the registry, so it runs no units.
 	DisableAgent bool
 	// Overlay lets the default Runner connect containers across machines. Default: none.
-	Overlay *containernet.Overlay
+	Overlay *podmanhost.Overlay
 	// MoveVolumes lets volumes move to this machine. All machines must serve their Volumes. Default: off.
 	MoveVolumes bool
 	// ShareImages lets this machine get images from the others. All machines must serve their Images. It needs

@@ -29,8 +29,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -381,11 +381,11 @@ func (f *Set) States(ctx context.Context) ([]unit.State, error) { return f.cfg.R
 
 // Forwards yields the private addresses of the running containers, and again after each change. With another Runner than
 // a [quadlet.Runner] it yields nothing.
-func (f *Set) Forwards(ctx context.Context) iter.Seq[[]containernet.Forward] {
+func (f *Set) Forwards(ctx context.Context) iter.Seq[[]podmanhost.Forward] {
 	if f.podman != nil {
 		return friend.Of(f.podman).Forwards(ctx)
 	}
-	return func(func([]containernet.Forward) bool) {}
+	return func(func([]podmanhost.Forward) bool) {}
 }
 
 // SetTimers replaces Config.TTL and Config.Interval. No unit restarts or moves for that.

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/solewriter"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -53,8 +52,8 @@ func WhyOneRun(all []record.Unit, files ...record.Unit) string {
 		case order == unit.StartFirst:
 		case len(data) > 0:
 			return "it has the volume " + data[0].Name
-		case solewriter.Volume(u, all) != "":
-			return "it writes " + solewriter.Volume(u, all)
+		case NetworkVolumeOf(u, all) != "":
+			return "it writes " + NetworkVolumeOf(u, all)
 		}
 	}
 	return ""
@@ -70,7 +69,7 @@ func WhyOneMachine(all, group []record.Unit) string {
 			return u.Name + " has MachineOf="
 		case len(unit.PossibleData(u.Name, u.File)) > 0:
 			return u.Name + " writes data"
-		case solewriter.Volume(u, all) != "":
+		case NetworkVolumeOf(u, all) != "":
 			return u.Name + " writes a network volume"
 		case u.Profile.Job:
 			return u.Name + " is a job"

@@ -22,13 +22,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/mounttest"
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 )
 
-func TestMain(m *testing.M) { mounttest.Main(m) }
+func TestMain(m *testing.M) { labtest.RunWithOwnMounts(m) }
 
 func ok(t *testing.T, errs ...error) {
 	t.Helper()
@@ -70,7 +70,7 @@ type machine struct {
 // newMachine returns a pool that does not exist yet. Its host is a sparse image, so allocated blocks cost nothing.
 func newMachine(t *testing.T, layout string) machine {
 	t.Helper()
-	if !mounttest.IsPrivate() || new(pool.Pool).Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
+	if !labtest.HasOwnMounts() || new(pool.Pool).Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
 		t.Skip("needs root, loop devices, btrfs and btrfs-progs")
 	}
 	dir := t.TempDir()

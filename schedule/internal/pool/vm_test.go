@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/mounttest"
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 )
 
@@ -52,7 +52,7 @@ cat >"$root/etc/systemd/system/test.service" <<'END'
 SuccessAction=reboot
 [Service]
 ExecStart=/test
-PassEnvironment=RUN END ROWS COPY ` + mounttest.Variable + `
+PassEnvironment=RUN END ROWS COPY ` + labtest.MountsVariable + `
 StandardOutput=tty
 END
 mkfs.ext4 -q -E lazy_journal_init -d "$root" disk 12G`
@@ -79,7 +79,7 @@ func (g guest) boot(t *testing.T, args string, want ...string) {
 	defer hang.Stop()
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot",
 		"-serial", "stdio", "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=1", "-kernel", "kernel",
-		"-append", "root=/dev/nvme0n1 rootwait rw rootflags=noinit_itable console=ttyS0 loglevel=5 panic=-1 mitigations=off no_timer_check cryptomgr.notests "+mounttest.Variable+"=1 "+args)
+		"-append", "root=/dev/nvme0n1 rootwait rw rootflags=noinit_itable console=ttyS0 loglevel=5 panic=-1 mitigations=off no_timer_check cryptomgr.notests "+labtest.MountsVariable+"=1 "+args)
 	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = g.dir, os.Stderr, &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL}
 	out, err := cmd.StdoutPipe()
 	ok(t, err, cmd.Start())

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -81,13 +81,13 @@ func leaseSoleWriter(next, stored record.Unit) safeDefault {
 		}
 		next = replicas[0]
 	}
-	volume := solewriter.Volume(next, replicas)
+	volume := planned.NetworkVolumeOf(next, replicas)
 	if volume == "" {
 		return safeDefault{}
 	}
 	d := safeDefault{value: "yes", cause: "Volume", needsGuard: true}
 	d.unless = func(beside []record.Unit) bool {
-		return solewriter.Volume(next, slices.Concat(beside, replicas)) == ""
+		return planned.NetworkVolumeOf(next, slices.Concat(beside, replicas)) == ""
 	}
 	if stored.File != nil {
 		d.note = "it writes the network volume " + volume + ", so it gets AtMostOnce=yes, and stops without a quorum; if two runs may write at once, set AtMostOnce=no"

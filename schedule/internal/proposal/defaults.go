@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/level"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -114,7 +113,7 @@ func (o *outcome) isDerived(u record.Unit) bool {
 
 // ownLines returns the lines of a unit without its bundled files, and without what a plan has added.
 func ownLines(f *unit.File) []unit.Option {
-	main, _ := completed.Original(f).SplitFiles()
+	main, _ := WithoutCompletion(f).SplitFiles()
 	return slices.DeleteFunc(layout.ContentOf(main), func(o unit.Option) bool { return o.Section == "X-Fleet" && o.Name == lostHostKey })
 }
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/spelling"
+	"github.com/strakeproject/strake/internal/usertext"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/record"
@@ -140,7 +140,7 @@ func checkAllowFrom(o *outcome) {
 		}
 		_, warnings, _ := unit.ParseOptions(u.Name, u.File) // the unit has these options
 		for _, w := range warnings {
-			if w.Key == "AllowFrom" || u.Options.Routes != nil && spelling.Suggest(w.Key, []string{"AllowFrom"}) != "" {
+			if w.Key == "AllowFrom" || u.Options.Routes != nil && usertext.Suggest(w.Key, []string{"AllowFrom"}) != "" {
 				o.refuse(lineOf(u, w.Key, ""), "%s", w.Text)
 				break
 			}

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/agreed"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -23,17 +23,17 @@ const (
 var ErrClocksDiffer = errors.New("most machines do not confirm the clock of this machine")
 
 // AgreedTime asks the machines for their clocks, see Config.ReadClock. An error may be [ErrClocksDiffer].
-func (r *Registry) AgreedTime(ctx context.Context) (agreed.Time, error) {
+func (r *Registry) AgreedTime(ctx context.Context) (stored.AgreedTime, error) {
 	voters, err := r.voters(ctx)
 	if err != nil {
-		return agreed.Time{}, err
+		return stored.AgreedTime{}, err
 	}
 	votes := r.countVotes(ctx, voters)
 	if voters != nil && 2*votes <= len(voters) {
-		return agreed.Time{}, ErrClocksDiffer
+		return stored.AgreedTime{}, ErrClocksDiffer
 	}
 	now, steady, hasJumped := r.clock.read()
-	t := agreed.Time{Now: now, IsUnanimous: votes == len(voters), Measured: steady}
+	t := stored.AgreedTime{Now: now, IsUnanimous: votes == len(voters), Measured: steady}
 	if voters != nil && !hasJumped {
 		t.Measured = math.MaxInt64
 	}
@@ -67,7 +67,7 @@ func (r *Registry) countVotes(ctx context.Context, voters []record.Machine) int 
 	for _, m := range voters {
 		asking.Go(func() {
 			theirs, err := r.clock.ask(ctx, m.ID)
-			if err == nil && r.Now().Sub(theirs).Abs() <= agreed.MaxOffset {
+			if err == nil && r.Now().Sub(theirs).Abs() <= stored.MaxClockOffset {
 				votes.Add(1)
 			}
 		})
@@ -103,7 +103,7 @@ func (c *wallClock) read() (now time.Time, steady time.Duration, hasJumped bool)
 	defer c.mu.Unlock()
 	now, at := c.now().Round(0).UTC(), time.Now()
 	expected := c.last.Add(at.Sub(c.lastAt))
-	if agreed.IsInFuture(now, expected) {
+	if stored.IsInFuture(now, expected) {
 		c.steadyAt = at
 		c.hasJumped = true
 	}

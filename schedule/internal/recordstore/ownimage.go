@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/invalid"
 	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
@@ -103,7 +102,7 @@ func decodeLoaded(n kv.Node) (v loadedValue) {
 }
 
 // ageLoaded renews or deletes one name.
-func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit, now agreed.Time) error {
+func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit, now stored.AgreedTime) error {
 	v := decodeLoaded(n)
 	isUsed := slices.ContainsFunc(units, func(u record.Unit) bool {
 		return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
@@ -112,7 +111,7 @@ func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit
 	switch {
 	case !v.Image.IsOwn():
 		return r.compareAndDelete(ctx, n.Key, unchanged)
-	case isUsed || !v.IsDated || agreed.IsInFuture(v.Used, now.Now):
+	case isUsed || !v.IsDated || stored.IsInFuture(v.Used, now.Now):
 		before := encode(v)
 		v.Used = now.Now
 		v.IsDated = true

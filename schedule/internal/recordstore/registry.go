@@ -40,7 +40,7 @@ type Config struct {
 	Level Leveler
 	// Now is the wall clock of this machine. Default: time.Now.
 	Now func() time.Time
-	// ReadClock asks a machine for its wall clock, see [agreed.Time]. Default: this machine counts as the only one.
+	// ReadClock asks a machine for its wall clock, see [stored.AgreedTime]. Default: this machine counts as the only one.
 	ReadClock func(ctx context.Context, machineID string) (time.Time, error)
 	// GuardData gives up two rules of fleet that lose data. A service stays with its
 	// [unit.Profile.State], and a plan gives AtMostOnce= to the only writer of a network volume, so the store must have

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/certtest"
-	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/unit"
@@ -77,7 +77,7 @@ func hasReason(t testing.TB, m *sitecheck.Monitor, want sitecheck.Reason) func()
 }
 
 func TestRareProbesFindAFaultWithinAMinute(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		const hang = 0
 		var status, probes atomic.Int64
 		status.Store(http.StatusOK)
@@ -108,7 +108,7 @@ func TestRareProbesFindAFaultWithinAMinute(t *testing.T) {
 }
 
 func TestVisitsBecomeAFindingASeriesAndCounters(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		var isBroken atomic.Bool
 		var requests, errors atomic.Int64
 		m := monitor(t, sitecheck.Targets{}, func() sitecheck.Visits {
@@ -145,7 +145,7 @@ func TestAWayFailsOnlyAfterAWhile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		port := netip.MustParseAddrPort("127.0.0.3:443")
 		answer := func(text string) (stop func()) {
 			l := tls.NewListener(listen(t, port), &tls.Config{Certificates: []tls.Certificate{cert}})
@@ -173,7 +173,7 @@ func TestAWayFailsOnlyAfterAWhile(t *testing.T) {
 }
 
 func TestAHoldLeavesNoFailureBehind(t *testing.T) {
-	clustertest.Run(t, func(t testing.TB) {
+	memnet.Run(t, func(t testing.TB) {
 		var isHeld atomic.Bool
 		serve(t, listen(t, backend), func(w http.ResponseWriter, _ *http.Request) {
 			if isHeld.Load() {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/schedule/internal/readiness"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -100,13 +99,13 @@ func AskProxy(ctx context.Context, dialer *sockets.Dialer, site unit.Frontend, p
 		return WayResult{NoConnection, describe(ctx, err)}
 	}
 	conn = tls.Client(conn, &tls.Config{ServerName: hostOf(site), InsecureSkipVerify: true})
-	response, body, err := get(ctx, conn, site, readiness.Path, http.Header{readiness.SiteHeader: {site.Host + Root(site)}})
+	response, body, err := get(ctx, conn, site, ReadinessPath, http.Header{SiteHeader: {site.Host + Root(site)}})
 	switch {
 	case err != nil:
 		return WayResult{NoResponse, describe(ctx, err)}
 	case body != "ready\n" && body != "not ready\n":
 		return WayResult{OtherServer, fmt.Sprint("status ", response.StatusCode)}
-	case response.Header.Get(readiness.SiteHeader) == readiness.NoSite:
+	case response.Header.Get(SiteHeader) == NoSite:
 		return WayResult{Fault: UnknownSite}
 	}
 	return WayResult{}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -85,13 +85,13 @@ func backupNotices(b record.Backup, volume string, now time.Time) (all []record.
 	if !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup {
 		add(code.BackupOld, "is old: it lacks the writes after "+wording.Time(b.Lacks), b.Error, b.Cause)
 	}
-	if b.Cause == backupfault.Changing || b.Cause == backupfault.Unsavable {
+	if b.Cause == transition.BackupChanging || b.Cause == transition.BackupUnsavable {
 		add(code.BackupNotWhole, "cannot be made whole", b.Error, b.Cause)
 	}
 	if b.Unreadable != "" {
-		add(code.BackupIncomplete, "lacks unreadable files", b.Unreadable, backupfault.BadFile)
+		add(code.BackupIncomplete, "lacks unreadable files", b.Unreadable, transition.BackupBadFile)
 	}
-	isExplained := b.Unreadable != "" && b.TestCause == backupfault.BadFile
+	isExplained := b.Unreadable != "" && b.TestCause == transition.BackupBadFile
 	if b.TestError != "" && !isExplained {
 		add(code.BackupTestFailed, "fails its test", b.TestError, b.TestCause)
 	}
@@ -112,26 +112,26 @@ func backupNotices(b record.Backup, volume string, now time.Time) (all []record.
 	return all
 }
 
-// backupAdvice returns the step that mends a cause from package backupfault.
+// backupAdvice returns the step that mends a cause such as transition.BackupDamaged.
 func backupAdvice(cause, volume string) string {
 	const retry = "run: strake backup --now"
 	switch cause {
-	case backupfault.Unreachable:
+	case transition.BackupUnreachable:
 		return "Check that this machine has restic, its login or SSH key, and a route to the repository. Then " + retry
-	case backupfault.Damaged:
+	case transition.BackupDamaged:
 		return "New backups there would use the damaged data again. Keep the repository for its old backups, and run: strake backup --to NEW-REPOSITORY"
-	case backupfault.BadFile:
+	case transition.BackupBadFile:
 		return "Check the disk of the machine that cannot read the files, and replace or delete them. Then " + retry +
 			"\n  To get them from an earlier backup: fleetctl volume restore " + wording.ShellWord(volume) + " --at TIME --to DIR"
-	case backupfault.BadCopy:
+	case transition.BackupBadCopy:
 		return "Check the disk of that machine. When \"fleetctl volume list\" shows the copy as current, " + retry
-	case backupfault.Changing:
-		return backupfault.ChangingAdvice
-	case backupfault.Unsavable:
+	case transition.BackupChanging:
+		return transition.BackupChangingAdvice
+	case transition.BackupUnsavable:
 		return "Bring its files back, or give the unit a volume of Podman or a folder. Then " + retry +
 			"\n  If the files are lost: fleetctl volume restore " + wording.ShellWord(volume) +
 			"\n  If the data needs no backup, set Copies=0 for its unit"
-	case backupfault.NoRoom:
+	case transition.BackupNoRoom:
 		return "The test needs room for the volumes a second time. Free some space on that machine, and " + retry
 	}
 	return "The cluster retries. To try at once, " + retry
@@ -147,7 +147,7 @@ func inPlaceNotices(l *layout.Layout, now time.Time) (all []record.Finding) {
 	for _, v := range l.Volumes() {
 		switch coverage := l.Coverage(v); {
 		case coverage == layout.CoverageUndecided:
-			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
+			text, advice := transition.BackupUndecided(v.Name, v.Backup.Size)
 			all = append(all, record.Finding{Code: code.BackupPartial, Subject: v.Name, Machine: l.MachineName(v.Machine), Text: text, Advice: advice})
 		case coverage != layout.CoveredInPlace:
 		case l.IsUp(v.Machine):

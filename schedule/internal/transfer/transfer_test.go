@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/mounttest"
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/internal/containertest"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -53,12 +53,12 @@ func (s source) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-func TestMain(m *testing.M) { mounttest.Main(m) }
+func TestMain(m *testing.M) { labtest.RunWithOwnMounts(m) }
 
 // smallDisk returns a new tmpfs.
 func smallDisk(t *testing.T, options string) string {
 	dir := t.TempDir()
-	if !mounttest.IsPrivate() {
+	if !labtest.HasOwnMounts() {
 		t.Skip("needs root to make a mount namespace")
 	}
 	if err := unix.Mount("small", dir, "tmpfs", 0, options); err != nil {

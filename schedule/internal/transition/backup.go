@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/record"
 )
@@ -58,7 +57,7 @@ type Outcome struct {
 	Time  time.Time
 	// IsTest is true if the backup has succeeded, and a test has followed.
 	IsTest bool
-	// Error is empty after a success. Cause is from package backupfault.
+	// Error is empty after a success. Cause is a constant such as BackupDamaged.
 	Error, Cause string
 }
 
@@ -132,7 +131,7 @@ func CopyDamaged(g *record.VolumeGroup, machine string) {
 func SavedDamagedCopy(g *record.VolumeGroup, machine, reason string, snapshotTime time.Time) {
 	CopyDamaged(g, machine)
 	g.Backup.Error = reason
-	g.Backup.Cause = backupfault.BadCopy
+	g.Backup.Cause = BackupBadCopy
 	g.Backup.Lacks = cmp.Or(g.Backup.Lacks, snapshotTime)
 	g.Backup.Unreadable = ""
 }

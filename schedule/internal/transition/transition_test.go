@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/agreed"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -162,8 +162,8 @@ func TestANewFileOfTheApplicationNeedsAPoint(t *testing.T) {
 func TestWhichPointsStay(t *testing.T) {
 	aged := func(age, measured time.Duration) func(*record.VolumeGroup) {
 		return func(g *record.VolumeGroup) {
-			transition.PointsAged(g, agreed.Time{Now: now})
-			transition.PointsAged(g, agreed.Time{Now: now.Add(age), Measured: measured})
+			transition.PointsAged(g, stored.AgreedTime{Now: now})
+			transition.PointsAged(g, stored.AgreedTime{Now: now.Add(age), Measured: measured})
 		}
 	}
 	const life = transition.PointLife

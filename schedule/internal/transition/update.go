@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/agreed"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -222,12 +222,12 @@ func NeedsTime(g record.VolumeGroup, now time.Time) bool {
 
 // needsDate is also true if the clocks have gone back since they have dated a point.
 func needsDate(u record.Update, now time.Time) bool {
-	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*agreed.MaxOffset
+	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*stored.MaxClockOffset
 }
 
 // PointsAged begins the life of each new point, and drops the points whose life is over. The stamp of the source
 // counts only if it fits the agreed time.
-func PointsAged(g *record.VolumeGroup, now agreed.Time) {
+func PointsAged(g *record.VolumeGroup, now stored.AgreedTime) {
 	g.Kept = slices.Clone(g.Kept)
 	for i, k := range g.Kept {
 		if k.Update == nil || !needsDate(*k.Update, now.Now) {
@@ -235,7 +235,7 @@ func PointsAged(g *record.VolumeGroup, now agreed.Time) {
 		}
 		dated := *k.Update
 		dated.IsDated = true
-		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > agreed.MaxOffset {
+		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > stored.MaxClockOffset {
 			dated.Expires = end
 		}
 		g.Kept[i].Update = &dated

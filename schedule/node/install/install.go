@@ -17,7 +17,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/settings"
 )
 
@@ -84,7 +84,7 @@ func Install(ctx context.Context, cfg Config) error {
 
 // installProgram copies this program to path, and links the other names to it. The image has them all.
 func installProgram(path string, cfg Config) error {
-	if release.IsImage("/") {
+	if oschannel.IsImage("/") {
 		if !isSameFile(ownProgram, path) {
 			return errImage
 		}

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/internal/wait"
 )
@@ -34,7 +34,7 @@ func programDir() string { return firstWritable(strings.Fields(programDirs)...) 
 
 // programPath returns the place of the program. An installed program keeps its place.
 func programPath() string {
-	if release.IsImage("/") { // a copy would hide each update
+	if oschannel.IsImage("/") { // a copy would hide each update
 		return "/usr/bin/strake"
 	}
 	for _, dir := range []string{"/usr/local/bin", "/usr/bin"} { // systemd and the shell search in this order
@@ -86,7 +86,7 @@ func checkFiles(ctx context.Context) error {
 	}
 	home := filepath.Dir(programPath())
 	dirs := []string{filepath.Dir(serviceFile), filepath.Dir(serviceFile) + "/multi-user.target.wants", oldNameDir()}
-	if !release.IsImage("/") {
+	if !oschannel.IsImage("/") {
 		dirs = slices.Insert(dirs, 0, home)
 	} else if !isSameFile(ownProgram, programPath()) {
 		return errImage

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/oschannel"
 )
 
 // needrestartText keeps needrestart away from the cluster's units. The .deb has it, too, under another name.
@@ -22,7 +22,7 @@ const needrestartFile = "/etc/needrestart/conf.d/strake.conf"
 // exemptFromNeedrestart writes the file. On Debian and Ubuntu it does not wait for needrestart, which may come later.
 func exemptFromNeedrestart() error {
 	mayRun := exists("/etc/needrestart") || exists("/etc/debian_version")
-	if !mayRun || release.IsImage("/") {
+	if !mayRun || oschannel.IsImage("/") {
 		return nil
 	}
 	if old, _ := os.ReadFile(needrestartFile); bytes.Equal(old, needrestartText) { // a missing file differs

@@ -15,8 +15,8 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/agreed"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -156,7 +156,7 @@ func (s Status) clockProblems() (all []record.Finding) {
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
 	for _, m := range known {
 		median := known[len(known)/2]
-		if (m.ClockOffset - median.ClockOffset).Abs() > agreed.MaxOffset {
+		if (m.ClockOffset - median.ClockOffset).Abs() > stored.MaxClockOffset {
 			text := fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime))
 			advice := "Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true"
 			all = append(all, machineProblem(code.ClockWrong, m.Name, text, advice))
@@ -173,7 +173,7 @@ func (s Status) isClockConfirmed() bool {
 			continue
 		}
 		known++
-		if m.ClockOffset.Abs() <= agreed.MaxOffset {
+		if m.ClockOffset.Abs() <= stored.MaxClockOffset {
 			agreeing++
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/solewriter"
+	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/record"
@@ -99,7 +99,7 @@ func (s Status) judgeServices(now time.Time) (all []record.Finding) {
 			all = append(all, machineProblem(code.ProxyFailed, m.Name, text, "See: fleetctl status "+router.ProxyUnit))
 		}
 	}
-	return slices.Concat(all, s.leaseWarnings(), solewriter.Findings(s.Fleet.Units))
+	return slices.Concat(all, s.leaseWarnings(), planned.SoleWriterFindings(s.Fleet.Units))
 }
 
 // isPassing reports whether a release under way may be passing a frontend to another unit.

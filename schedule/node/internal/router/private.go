@@ -9,8 +9,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/strakeproject/strake/internal/containernet"
 	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/internal/privatenet"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -73,7 +73,7 @@ func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, erro
 
 // Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
 // and the address of its tunnel. Only one goroutine may call it.
-func (r *Router) Forward(ctx context.Context, own []containernet.Forward, active []record.Unit, tunnel netip.Addr) error {
+func (r *Router) Forward(ctx context.Context, own []podmanhost.Forward, active []record.Unit, tunnel netip.Addr) error {
 	p := privatenet.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
 		p.Forwards = append(p.Forwards, privatenet.Forward(f))
