@@ -27,11 +27,11 @@ linters:
         source: '^\s*go |\.(Close|Stop|Remove|RemoveAll)\('
       # These programs are not protected from the OOM killer.
       - linters: [forbidigo]
-        path: (_test\.go$|test/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/command/)
+        path: (_test\.go$|test/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/host/command/)
       # Only the pure packages must do without a clock.
       - linters: [forbidigo]
         text: a pure package reads no clock
-        path-except: ^schedule/(record|node/internal/diagnosis|internal/(activity|agreed|backupfault|datamark|depends|epoch|invalid|label|layout|planned|procedure|release|remains|standin|status|stored|transition|trial|wording))/
+        path-except: ^schedule/(record/|internal/(base/(epoch|invalid|label|stored|wording)/|layout/|machine/activity/|data/(datamark|transition)/|releases/(depends|planned|release|remains|standin|trial)/|status/(diagnosis/|[^/]*$)))
   settings:
     forbidigo:
       forbid:
@@ -57,14 +57,14 @@ linters:
       rules:
         internal:
           list-mode: lax
-          files: ["${base-path}/internal/**", "!${base-path}/internal/{systemtest,twin,logfilter}/**"]
+          files: ["${base-path}/internal/**", "!${base-path}/internal/{systemtest,container/twin,logs}/**"]
           allow: [github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: internal imports no other folder}]
         twin:
           list-mode: lax
-          files: ["${base-path}/internal/{twin,logfilter}/**"]
+          files: ["${base-path}/internal/{container/twin,logs}/**"]
           allow: [github.com/strakeproject/strake/unit$]
-          deny: [{pkg: github.com/strakeproject/strake, desc: "twin and logfilter serve unit/quadlet and other folders, so they import only package unit"}]
+          deny: [{pkg: github.com/strakeproject/strake, desc: "twin and logs serve unit/quadlet and other folders, so they import only package unit"}]
         raftstore:
           list-mode: lax
           files: ["${base-path}/raftstore/**"]
@@ -85,14 +85,15 @@ linters:
           files: ["${base-path}/kv/{internal/state,internal/tree,mvcc,rpc}/**", "${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**", "${base-path}/kv/server/**"]
           allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/raftstore, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
+        # The rule leaves out the parts that only a node runs, where the capabilities meet.
         schedule:
           list-mode: lax
-          files: ["${base-path}/schedule/**", "!${base-path}/schedule/{clustertest,deploy,fleet,node}/**", "!$test"]
+          files: ["${base-path}/schedule/**", "!${base-path}/schedule/{clustertest,deploy,fleet,node}/**", "!${base-path}/schedule/internal/parts/*.go", "!${base-path}/schedule/internal/{machine/netcheck,sites/router,status/diagnosis,testing}/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: schedule imports only the packages kv and unit}]
         deploy:
           list-mode: lax
-          files: ["${base-path}/schedule/{deploy,fleet}/**", "!$test"]
+          files: ["${base-path}/schedule/{deploy,fleet}/**", "${base-path}/schedule/internal/parts/*.go", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: deploy and fleet import only the folders schedule and unit, and the package kv}]
         clustertest:
@@ -126,9 +127,7 @@ linters:
           allow:
             - $gostd
             - github.com/strakeproject/strake/internal/level$
-            - github.com/strakeproject/strake/internal/usertext$
-            - github.com/strakeproject/strake/internal/renewal$
-            - github.com/strakeproject/strake/internal/usertext$
+            - github.com/strakeproject/strake/internal/text/usertext$
             - github.com/strakeproject/strake/internal/wait$
             - github.com/strakeproject/strake/kv
             - github.com/strakeproject/strake/schedule
@@ -141,7 +140,7 @@ linters:
         # The nouns of a cluster and their rules lie below the store.
         nouns:
           list-mode: lax
-          files: ["${base-path}/schedule/record/*.go", "${base-path}/schedule/internal/{activity,agreed,backupfault,datamark,depends,epoch,invalid,label,layout,planned,procedure,release,remains,standin,status,stored,transition,trial,wording}/*.go", "!$test"]
+          files: ["${base-path}/schedule/record/*.go", "${base-path}/schedule/internal/{base/epoch,base/invalid,base/label,base/stored,base/wording,layout,machine/activity,data/datamark,data/transition,releases/depends,releases/planned,layout/procedure,releases/release,releases/remains,releases/standin,releases/trial,status}/*.go", "!$test"]
           deny:
             - {pkg: github.com/strakeproject/strake/kv, desc: the store lies above}
             - {pkg: github.com/strakeproject/strake/schedule/internal/recordstore, desc: the store lies above}

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/config/settings"
 )
 
 // This file checks texts that other programs read. A mistake in them shows only on the machine, and can lock

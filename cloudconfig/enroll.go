@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 	"github.com/strakeproject/strake/unit"
 )
 

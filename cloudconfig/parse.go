@@ -14,8 +14,8 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/usertext"
-	"github.com/strakeproject/strake/internal/yamllimit"
+	"github.com/strakeproject/strake/internal/config/yamllimit"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // Parse parses a cloud-config. It omits invalid values and returns the rest; the Config is

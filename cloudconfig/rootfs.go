@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 )
 
 // fsView reads files below a root directory by absolute paths. It resolves symbolic links

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // UserData is the content of a machine's user-data.

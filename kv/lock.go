@@ -8,8 +8,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/strakeproject/strake/internal/renewal"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/internal/renewal"
 )
 
 // ErrLockLost: the lock expired or was removed while it was held. Another process may

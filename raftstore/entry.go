@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/strakeproject/strake/internal/wire"
+	"github.com/strakeproject/strake/internal/raft/wire"
 )
 
 // entryData is the data of a log entry: commands that a leader proposed together.

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/strakeproject/strake/internal/raftstats"
+	"github.com/strakeproject/strake/internal/raft/raftstats"
 )
 
 // counters are the counters of Stats.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/window"
+	"github.com/strakeproject/strake/internal/config/window"
 )
 
 // Window is a period of each day, or of some days of the week, in which a machine may reboot.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/packing"
+	"github.com/strakeproject/strake/schedule/internal/placement/packing"
 )
 
 // packings returns several functions that place many groups on few machines.

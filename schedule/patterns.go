@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // The kinds of patterns. Each kind is a field of Unit.

@@ -3,7 +3,7 @@ package schedule
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // planner makes one plan, by changing the state step by step:

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // reservedPorts yields the ports that a unit reserves on its machine: Ports and Given.

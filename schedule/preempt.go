@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // The maximum number of preempted units, for one plan and for one group.

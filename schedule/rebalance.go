@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // Goal is what a rebalance improves. Use the goal Empty only with the strategy Pack: the

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // rule is a reason why a machine may refuse a unit. Placement, eviction, Check and

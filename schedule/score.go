@@ -6,7 +6,7 @@ import (
 	"math/bits"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
 )
 
 // Strategy chooses among the machines that can run a unit. Spread, SoftConflicts and

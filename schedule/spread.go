@@ -3,8 +3,8 @@ package schedule
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
-	"github.com/strakeproject/strake/schedule/internal/spread"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/spread"
 )
 
 // spreadGroup is the set of units that Spread and MaxPerMachine apply to, by default the

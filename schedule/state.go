@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/nodeset"
-	"github.com/strakeproject/strake/schedule/internal/spread"
+	"github.com/strakeproject/strake/schedule/internal/placement/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/placement/spread"
 )
 
 // state records which unit runs on which machine, and what is free on each machine. It

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 

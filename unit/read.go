@@ -4,7 +4,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // Read parses a unit file or drop-in that a user has written for the unit with the given name. It

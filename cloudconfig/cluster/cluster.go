@@ -30,7 +30,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cloudconfig"
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 )
 
 // Cluster describes the machines of a new cluster.

@@ -20,9 +20,9 @@ import (
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/configdrive"
 	"github.com/strakeproject/strake/cloudconfig/datasource"
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/text/flagtext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // DrivesConfig configures WriteDrives. Template and Size are required.

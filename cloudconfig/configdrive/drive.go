@@ -28,7 +28,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig"
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 )
 
 // Label is the volume label of a config drive. Machines search for a disk with this label.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/internal/userdata"
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/command"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 // Config describes an installation. Only Device is required.

@@ -28,7 +28,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/cloudconfig/install"
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"unicode"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 // file is a regular file for the partition ROOT.

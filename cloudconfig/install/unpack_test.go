@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 )
 
 // unpack returns the content of a verified image, and the number of chunks that it took.

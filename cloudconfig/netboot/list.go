@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/cloudconfig"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // Machine is a machine to install.

@@ -21,9 +21,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/oschannel"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/host/oschannel"
+	"github.com/strakeproject/strake/internal/net/sockets"
 )
 
 const (

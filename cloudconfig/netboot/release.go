@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 // The suffixes of the files of a version.

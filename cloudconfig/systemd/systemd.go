@@ -17,7 +17,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
 
-	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/host/dbusconn"
 )
 
 // Manager is a connection to systemd. It implements [cloudconfig.Units]. Methods are safe

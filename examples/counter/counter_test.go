@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 )
 
 // asProgram is the environment variable that makes the test binary run the program.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 // mainVariable makes the test program run main.

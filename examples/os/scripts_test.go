@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 // publish adds versions to the channel alpha, as the last step of build does.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/overlay"

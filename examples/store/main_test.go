@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 func TestAMemberIsAddedAndAnotherOneRemoved(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 	"github.com/strakeproject/strake/kv/trust"
 	fleetapi "github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"

@@ -20,7 +20,7 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig/install"
 	"github.com/strakeproject/strake/cloudconfig/netboot"
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/ingress"

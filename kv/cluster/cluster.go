@@ -42,10 +42,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/silence"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/silence"
+	"github.com/strakeproject/strake/internal/net/sockets"
+	"github.com/strakeproject/strake/internal/raft/election"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"

@@ -18,7 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/internal/localclient"
+	"github.com/strakeproject/strake/internal/net/localclient"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/raft/election"
 )
 
 func (n *Node) electionTimeout() time.Duration {

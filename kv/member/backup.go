@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/kv/internal/tree"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"

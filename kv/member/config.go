@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/memberurl"

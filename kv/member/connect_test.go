@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/certtest"
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"

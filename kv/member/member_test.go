@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"

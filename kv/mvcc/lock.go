@@ -9,9 +9,9 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/strakeproject/strake/internal/renewal"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/renewal"
 	"github.com/strakeproject/strake/raftstore"
 )
 

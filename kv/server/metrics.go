@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/raftstats"
+	"github.com/strakeproject/strake/internal/raft/raftstats"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/rpc"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 func TestADirectoryBelongsToAMemberOrToAProxy(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore/httppeer"

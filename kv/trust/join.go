@@ -21,8 +21,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/jointoken"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/config/jointoken"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/kv"
 )
 

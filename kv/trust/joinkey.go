@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 	"github.com/strakeproject/strake/kv"
 )
 

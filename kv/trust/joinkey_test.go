@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 	"github.com/strakeproject/strake/kv/trust"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 	"github.com/strakeproject/strake/kv"
 )
 

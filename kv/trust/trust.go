@@ -52,9 +52,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/config/jointoken"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/kv"
 )
 

@@ -49,7 +49,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/conntrack"
+	"github.com/strakeproject/strake/internal/net/conntrack"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -19,8 +19,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/kernel"
-	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/net/kernel"
+	"github.com/strakeproject/strake/internal/net/netns"
 )
 
 // host describes this machine, as of the last inspection that has succeeded.

@@ -24,7 +24,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/balance"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/privatenet"
+	"github.com/strakeproject/strake/internal/net/privatenet"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/nat"
 )

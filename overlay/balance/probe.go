@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/conntrack"
+	"github.com/strakeproject/strake/internal/net/conntrack"
 )
 
 // maxMisses is the number of unanswered rounds after which a machine is silent.

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/conntrack"
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/conntrack"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

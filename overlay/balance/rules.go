@@ -16,7 +16,7 @@ import (
 	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 )
 
 // plan has all parameters of the rules. Each family has its own table, because the family inet has no

@@ -15,8 +15,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/conntrack"
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/conntrack"
+	"github.com/strakeproject/strake/internal/net/kernel"
 )
 
 // ServerConnections counts the open TCP connections of the server behind a port of this machine, whoever

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/host/machineid"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/dataplane"

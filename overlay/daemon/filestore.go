@@ -8,7 +8,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/strakeproject/strake/internal/fdstore"
+	"github.com/strakeproject/strake/internal/host/fdstore"
 )
 
 // fileStore keeps files open while flanneld restarts. systemd holds them if the unit has

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/strakeproject/strake/internal/fdstore"
+	"github.com/strakeproject/strake/internal/host/fdstore"
 	"github.com/strakeproject/strake/overlay"
 )
 

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 )

@@ -19,7 +19,7 @@ import (
 	"net/netip"
 	"os"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/internal/hostgw"
 	"github.com/strakeproject/strake/overlay/internal/udp"

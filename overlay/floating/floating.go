@@ -48,7 +48,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 )
 
 // Subnets returns the subnets in which this machine can hold an address, in sorted order. They are

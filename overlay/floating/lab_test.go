@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 	"github.com/strakeproject/strake/overlay/floating"
 )
 

@@ -24,8 +24,8 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 
-	"github.com/strakeproject/strake/internal/kernel"
-	"github.com/strakeproject/strake/internal/privatenet"
+	"github.com/strakeproject/strake/internal/net/kernel"
+	"github.com/strakeproject/strake/internal/net/privatenet"
 )
 
 // Config selects the rules. The zero Config selects none.

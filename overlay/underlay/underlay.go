@@ -17,7 +17,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 )
 
 // Options select an interface. The zero Options select the interface of the default route.

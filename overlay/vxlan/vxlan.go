@@ -32,7 +32,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/underlay"
 )

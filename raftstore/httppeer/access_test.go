@@ -23,7 +23,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/seglog"

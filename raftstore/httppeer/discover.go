@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/strakeproject/strake/internal/raft/wire"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/internal/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -10,7 +10,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/wire"
+	"github.com/strakeproject/strake/internal/raft/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/wire"
+	"github.com/strakeproject/strake/internal/raft/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/raftstats"
+	"github.com/strakeproject/strake/internal/raft/raftstats"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/raftstats"
+	"github.com/strakeproject/strake/internal/raft/raftstats"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -23,7 +23,7 @@ import (
 	"github.com/godbus/dbus/v5"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/host/dbusconn"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

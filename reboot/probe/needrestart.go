@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 // needrestart finds units of the cluster that use a replaced library. Strake's file in /etc/needrestart/conf.d forbids

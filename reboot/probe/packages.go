@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 // RebootRequired succeeds if the package manager asks for a reboot, and the upgrade has finished. Debian and

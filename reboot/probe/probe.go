@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -3,7 +3,7 @@ package rollout
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 // Phase is the state of a rollout.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/reboot"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/reboot"
 )

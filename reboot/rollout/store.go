@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )

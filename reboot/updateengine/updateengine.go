@@ -18,7 +18,7 @@ import (
 
 	"github.com/godbus/dbus/v5"
 
-	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/host/dbusconn"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/twin"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/internal/container/twin"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

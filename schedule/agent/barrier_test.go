@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"

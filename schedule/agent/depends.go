@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

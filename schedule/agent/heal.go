@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/twin"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/planned"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -19,12 +19,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/strakeproject/strake/internal/calendar"
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/datamark"
+	"github.com/strakeproject/strake/internal/config/calendar"
+	"github.com/strakeproject/strake/schedule/internal/data/datamark"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

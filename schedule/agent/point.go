@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/twin"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/internal/container/twin"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

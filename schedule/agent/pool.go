@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/twin"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/internal/container/twin"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/status"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

@@ -10,13 +10,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/twin"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/standin"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

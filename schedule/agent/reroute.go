@@ -4,7 +4,7 @@ import (
 	"context"
 	"maps"
 
-	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

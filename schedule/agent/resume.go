@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )

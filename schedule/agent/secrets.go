@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/unit"
 )
 

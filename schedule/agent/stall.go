@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/activity"
-	"github.com/strakeproject/strake/schedule/internal/standin"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
+	"github.com/strakeproject/strake/schedule/internal/machine/activity"
+	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/jointoken"
-	"github.com/strakeproject/strake/schedule/internal/author"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
-	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/internal/config/jointoken"
+	"github.com/strakeproject/strake/schedule/internal/access/author"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
+	"github.com/strakeproject/strake/schedule/internal/releases/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

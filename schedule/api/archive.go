@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/strakeproject/strake/internal/silence"
-	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/internal/net/silence"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 )
 
 const (

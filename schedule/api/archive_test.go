@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 

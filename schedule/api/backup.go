@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"strconv"
 
-	"github.com/strakeproject/strake/schedule/internal/backupround"
+	"github.com/strakeproject/strake/schedule/internal/data/backupround"
 )
 
 type startedBackup struct {

@@ -16,9 +16,9 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/silence"
-	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/internal/net/silence"
+	"github.com/strakeproject/strake/internal/text/flagtext"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 )
 
 const (

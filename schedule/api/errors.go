@@ -5,8 +5,8 @@ import (
 	"errors"
 	"net/http"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/internal/text/flagtext"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )

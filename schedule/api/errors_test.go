@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )
 

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/twin"
+	"github.com/strakeproject/strake/internal/container/twin"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

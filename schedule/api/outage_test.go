@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"

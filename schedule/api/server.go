@@ -22,8 +22,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/backupround"
+	"github.com/strakeproject/strake/schedule/internal/data/backupround"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"

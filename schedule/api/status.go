@@ -10,8 +10,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/status/outdated"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/strakeproject/strake/schedule/internal/applications"
-	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
+	"github.com/strakeproject/strake/schedule/internal/status/applications"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/schedule/internal/planned"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
 	"github.com/strakeproject/strake/unit"
 )
 

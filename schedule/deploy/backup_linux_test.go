@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -13,10 +13,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/container/buildcontext"
+	"github.com/strakeproject/strake/internal/host/oschannel"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/record"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

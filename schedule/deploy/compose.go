@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/container/infolder"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 )
 
 // ErrSkippedCompose means that the cluster runs the Compose file that a Folder has skipped. Edits of the file would

@@ -7,9 +7,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/systemtest/contract"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 )
 
 // The fakes take the tests that systemd, btrfs, restic, HAProxy and the replicated store take in their own packages.

@@ -8,8 +8,8 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

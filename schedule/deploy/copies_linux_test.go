@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

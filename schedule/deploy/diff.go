@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/schedule/internal/releases/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/leaving"
+	"github.com/strakeproject/strake/schedule/internal/data/leaving"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -9,9 +9,9 @@ import (
 	"path"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

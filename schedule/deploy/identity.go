@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/text/flagtext"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/proposal"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/bundle"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 )
 
 // onNFS returns a served container with a network volume. The world fails the test if two copies of it overlap.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )

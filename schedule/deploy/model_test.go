@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/internal/containertest"
+	"github.com/strakeproject/strake/schedule/internal/testing/containertest"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
 )

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/internal/text/flagtext"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

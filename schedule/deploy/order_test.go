@@ -14,8 +14,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/activity"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/machine/activity"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

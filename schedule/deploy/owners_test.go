@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
+	"github.com/strakeproject/strake/schedule/internal/data/transfer"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

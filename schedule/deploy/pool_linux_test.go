@@ -23,10 +23,10 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
-	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

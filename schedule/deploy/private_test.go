@@ -9,8 +9,8 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 )
 
 // addFact restarts the agents with one more fact.

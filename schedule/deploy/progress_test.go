@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
 )
 
 // repositoryState is a part of pools. A poolDisk is also the copies.Repository of its machine.

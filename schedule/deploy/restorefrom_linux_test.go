@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/data/transfer"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

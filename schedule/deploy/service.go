@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/standin"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/internal/releases/standin"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

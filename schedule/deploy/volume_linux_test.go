@@ -21,10 +21,10 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/internal/containertest"
-	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
+	"github.com/strakeproject/strake/schedule/internal/data/transfer"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/testing/containertest"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

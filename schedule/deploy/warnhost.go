@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/oschannel"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
@@ -26,10 +26,10 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/engineparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
+	"github.com/strakeproject/strake/schedule/internal/parts/engineparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 )

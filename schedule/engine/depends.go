@@ -3,8 +3,8 @@ package engine
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/engineparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/engineparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/registry"
 )

@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

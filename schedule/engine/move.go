@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/planned"
-	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

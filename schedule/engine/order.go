@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/twin"
-	"github.com/strakeproject/strake/schedule/internal/depends"
-	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/internal/container/twin"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

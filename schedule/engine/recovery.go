@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/strakeproject/strake/schedule/internal/datamark"
+	"github.com/strakeproject/strake/schedule/internal/data/datamark"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 )

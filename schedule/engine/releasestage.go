@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/depends"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -11,9 +11,9 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/planned"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"

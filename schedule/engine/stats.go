@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/engineparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/engineparts"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

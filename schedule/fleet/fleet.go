@@ -27,7 +27,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/machine/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"

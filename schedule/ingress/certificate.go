@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 // SecretName returns the name of the secret with the certificate of a host: "tls-" and the host in

@@ -16,7 +16,7 @@ import (
 	"text/template"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 //go:embed haproxy.cfg.tmpl

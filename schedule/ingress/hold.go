@@ -16,8 +16,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/internal/host/command"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 // The requests of a Site with Hold wait in HAProxy:

@@ -22,12 +22,12 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/issuer"
+	"github.com/strakeproject/strake/schedule/internal/sites/issuer"
 )
 
 // secrets keeps secrets in a store, without encryption.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 // master is a client of the socket of HAProxy's master process.

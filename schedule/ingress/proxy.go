@@ -19,11 +19,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 // Proxy configures the HAProxy of one machine. It does not start or stop HAProxy. After each change, Run

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 )
 
 // ReadyPath tells a balancer whether to use this machine. It answers 200 or 503, on all ports and for any

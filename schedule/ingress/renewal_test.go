@@ -21,7 +21,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/issuer"
+	"github.com/strakeproject/strake/schedule/internal/sites/issuer"
 )
 
 // mockCA has renewal information, and refuses all orders. Its clock moves only by cluster.skew.

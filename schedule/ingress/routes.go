@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 )
 
 // Routes is all that a proxy serves, and the settings that can change while it runs.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/issuer"
+	"github.com/strakeproject/strake/schedule/internal/sites/issuer"
 )
 
 func TestProxyRoutesByWildcardAndPathAndRedirects(t *testing.T) {

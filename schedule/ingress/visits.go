@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 )
 
 // TakeVisits returns what HAProxy has counted since the last call, for each site with news. A name is followed by

@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -17,13 +17,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/net/kernel"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
-	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
+	"github.com/strakeproject/strake/schedule/internal/machine/netcheck"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 )
 
 // A machine is its keys together with its address. A copy of its disk has the keys, so a host without the

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/config/settings"
 	"github.com/strakeproject/strake/internal/level"
-	"github.com/strakeproject/strake/internal/settings"
-	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/status/alert"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/record"
 )

@@ -12,13 +12,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/subnetenv"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/net/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/overlay/nat"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/dns"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
+	"github.com/strakeproject/strake/schedule/internal/sites/dns"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

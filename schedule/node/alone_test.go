@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

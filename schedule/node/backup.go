@@ -17,13 +17,13 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/backupround"
-	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/backupround"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/pool"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
 	"github.com/strakeproject/strake/schedule/internal/parts"
-	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

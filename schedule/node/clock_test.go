@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/memnet"
-	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/internal/testing/memnet"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
 	"github.com/strakeproject/strake/schedule/node"
 )
 

@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/podmanhost"
-	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/schedule/internal/data/pool"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/quadlet"
 )

@@ -11,10 +11,10 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
-	"github.com/strakeproject/strake/internal/subnetenv"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/net/subnetenv"
 	"github.com/strakeproject/strake/overlay/daemon"
-	"github.com/strakeproject/strake/schedule/node/internal/admission"
+	"github.com/strakeproject/strake/schedule/internal/sites/admission"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 )
 
 // pendingMembers is the status of the store, which is read while the machines report. It is empty after an error.

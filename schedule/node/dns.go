@@ -9,8 +9,8 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/strakeproject/strake/internal/fdstore"
-	"github.com/strakeproject/strake/schedule/internal/dns"
+	"github.com/strakeproject/strake/internal/host/fdstore"
+	"github.com/strakeproject/strake/schedule/internal/sites/dns"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

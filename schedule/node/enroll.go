@@ -17,9 +17,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/config/jointoken"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv/trust"
 )
 

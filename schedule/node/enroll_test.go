@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/jointoken"
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/config/jointoken"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/reboot/rollout"
-	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/status/alert"
 )
 
 // SetCatchUpTime sets how long the Status of c waits for current states. It returns the former limit.

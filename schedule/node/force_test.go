@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
 )

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/author"
-	"github.com/strakeproject/strake/schedule/internal/grant"
+	"github.com/strakeproject/strake/schedule/internal/access/author"
+	"github.com/strakeproject/strake/schedule/internal/access/grant"
 )
 
 // Grant lets a person or a program use the API, the metrics and the web page of all machines. Or it is an

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/node/internal/firewall"
+	"github.com/strakeproject/strake/schedule/internal/machine/firewall"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

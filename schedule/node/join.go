@@ -20,13 +20,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/grant"
-	"github.com/strakeproject/strake/schedule/internal/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/access/grant"
+	"github.com/strakeproject/strake/schedule/internal/machine/hostinfo"
 )
 
 // Invite lets one machine join a cluster. Keep it secret.

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/memnet"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/api"

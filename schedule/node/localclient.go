@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 
-	"github.com/strakeproject/strake/internal/localclient"
+	"github.com/strakeproject/strake/internal/net/localclient"
 )
 
 // This file keeps the containers on the network of the host from all that trusts a loopback address.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/hostinfo"
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
+	"github.com/strakeproject/strake/schedule/internal/machine/hostinfo"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -11,11 +11,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/tunnel"
+	"github.com/strakeproject/strake/internal/net/tunnel"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/schedule/node/internal/firewall"
-	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
+	"github.com/strakeproject/strake/schedule/internal/machine/firewall"
+	"github.com/strakeproject/strake/schedule/internal/machine/netcheck"
 )
 
 // This file has the checks of the network that run before a machine enters a cluster. Package netcheck does the work.

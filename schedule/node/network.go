@@ -16,8 +16,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/subnetenv"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/net/subnetenv"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
@@ -27,9 +27,9 @@ import (
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
-	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/machine/netcheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 )
 
 const (

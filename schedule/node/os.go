@@ -12,13 +12,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 )
 
 // OSUpdates controls the updates of the machines that run Strake's image. [Client.Status] has their state.

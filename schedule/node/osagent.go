@@ -18,8 +18,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/reboot/host"

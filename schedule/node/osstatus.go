@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

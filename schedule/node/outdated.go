@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/outdated"
+	"github.com/strakeproject/strake/schedule/internal/status/outdated"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/node"

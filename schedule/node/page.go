@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/usage"
 )
 

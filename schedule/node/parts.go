@@ -12,15 +12,15 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot/host"
-	"github.com/strakeproject/strake/schedule/internal/dns/resolved"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
-	"github.com/strakeproject/strake/schedule/node/internal/firewall"
-	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/internal/machine/firewall"
+	"github.com/strakeproject/strake/schedule/internal/sites/dns/resolved"
+	"github.com/strakeproject/strake/schedule/internal/sites/router"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 )
 
 // Part is a part of a node that can fail alone. The values are for people, and stay the same in all versions.

@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/localclient"
-	"github.com/strakeproject/strake/internal/netns"
-	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/node/internal/firewall"
+	"github.com/strakeproject/strake/internal/host/command"
+	"github.com/strakeproject/strake/internal/net/localclient"
+	"github.com/strakeproject/strake/internal/net/netns"
+	"github.com/strakeproject/strake/internal/net/sockets"
+	"github.com/strakeproject/strake/schedule/internal/machine/firewall"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 )
 
 // refresh reads the list of machines. Without a quorum it fails quickly, with [cluster.ErrNoQuorum].

@@ -13,14 +13,14 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/issuer"
-	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
-	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/internal/sites/issuer"
+	"github.com/strakeproject/strake/schedule/internal/sites/router"
+	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )

@@ -19,9 +19,9 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/node/internal/diagnosis"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
+	"github.com/strakeproject/strake/schedule/internal/status/alert"
+	"github.com/strakeproject/strake/schedule/internal/status/diagnosis"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/testing/memnet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"

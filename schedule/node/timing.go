@@ -11,10 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/election"
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/raft/election"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/lookout"
+	"github.com/strakeproject/strake/schedule/internal/machine/lookout"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -13,12 +13,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/flagtext"
 	"github.com/strakeproject/strake/internal/level"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 	"github.com/strakeproject/strake/schedule/internal/status"
 )
 

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 )
 
 // Machine describes a machine of the cluster. The machine publishes the description itself,

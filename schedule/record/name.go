@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/errkind"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 )
 
 // Name returns the name to print: the fact "hostname", or else the first eight characters of the ID.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 )
 
 // Overview tells an operator what runs in the cluster, and why a unit does not.

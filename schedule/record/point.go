@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/internal/stored"
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
 )
 
 // This file has the order of the recovery points of a group. It comes from two counters: the place of an epoch in

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 )
 
 // MaxReleaseUnits is the largest number of units in one application, with its templates and instances.

@@ -3,7 +3,7 @@ package record
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
 	"github.com/strakeproject/strake/unit"
 )
 

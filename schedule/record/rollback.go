@@ -3,7 +3,7 @@ package record
 import (
 	"errors"
 
-	"github.com/strakeproject/strake/schedule/internal/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
 )
 
 // ErrDowngrade means that a rollback would give an older image to a service that has worked on its data with the present

@@ -3,7 +3,7 @@ package record
 import (
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/unit"
 )
 

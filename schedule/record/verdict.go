@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 )
 
 // Verdict says whether a unit works, and if not, why and since when.

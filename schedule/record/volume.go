@@ -3,7 +3,7 @@ package record
 import (
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/unit"
 )
 

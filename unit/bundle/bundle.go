@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/container/infolder"
+	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"

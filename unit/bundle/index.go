@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/container/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"

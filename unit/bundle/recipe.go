@@ -15,9 +15,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/buildcontext"
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/container/buildcontext"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/container/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )

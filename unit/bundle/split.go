@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing/fstest"
 
-	"github.com/strakeproject/strake/internal/infolder"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/container/infolder"
+	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 )

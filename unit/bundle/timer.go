@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/calendar"
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/config/calendar"
+	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 )
 
 // addConfigs mounts the configs that are no plain file of the folder, and returns the others.

@@ -16,9 +16,9 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
 
-	"github.com/strakeproject/strake/internal/buildcontext"
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/container/buildcontext"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/container/infolder"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 

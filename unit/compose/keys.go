@@ -7,7 +7,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 const noMapping = "the key has no mapping to Podman and systemd: remove it, or reset it in an override file"

@@ -24,10 +24,10 @@ import (
 	"github.com/sirupsen/logrus"
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/flagtext"
-	"github.com/strakeproject/strake/internal/infolder"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/container/infolder"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 )
 
 // load runs the loader of Compose. It adds the mistakes to s.errs that do not hinder a translation.

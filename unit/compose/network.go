@@ -11,8 +11,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 

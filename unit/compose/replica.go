@@ -10,7 +10,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 )
 
 // Each replica is a unit of its own. The first has the names of a service without replicas, so that another number

@@ -20,9 +20,9 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 )
 
 // environment has the variables of a project. Invocation.Env wins over the shell, and the shell over .env.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/unit/bundle"
 	"github.com/strakeproject/strake/unit/compose"
 )

@@ -16,8 +16,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/template"
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/yamllimit"
+	"github.com/strakeproject/strake/internal/config/yamllimit"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/unit"
 )
 

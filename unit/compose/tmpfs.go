@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 )
 
 // The options of a tmpfs that Docker accepts, without their values.

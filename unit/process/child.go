@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	programs "github.com/strakeproject/strake/internal/command"
+	programs "github.com/strakeproject/strake/internal/host/command"
 )
 
 // children are the child processes of a Runner. These goroutines handle them:

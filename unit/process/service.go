@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/host/machineid"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 )

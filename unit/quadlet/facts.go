@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 )
 
 // podmanVersion is the last known version of the generator.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"

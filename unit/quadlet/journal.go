@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/logs"
-	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"

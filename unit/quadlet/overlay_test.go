@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 )
 
 const networks = "\n-- shop.network --\n[Network]\nDriver=overlay\n-- blog.network --\n[Network]\nDriver=overlay\n-- local.network --\n[Network]\n"

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/internal/composefile"
-	"github.com/strakeproject/strake/internal/netns"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/net/netns"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/nftables"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 // RestoreRules loads the rules that isolate the networks of Compose projects, where a flush of the firewall has

@@ -30,8 +30,8 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/images"

@@ -14,9 +14,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )

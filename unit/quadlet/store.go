@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/localclient"
+	"github.com/strakeproject/strake/internal/net/localclient"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )

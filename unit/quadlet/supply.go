@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/images"
 	"github.com/strakeproject/strake/unit/internal/podman"

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 )
 
 // podmanBeat is the time between two tests of a Podman whose calls succeed. An idle machine makes no call.

@@ -16,7 +16,7 @@ import (
 	godbus "github.com/godbus/dbus/v5"
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/host/dbusconn"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 // IsHostStopping reports whether the host is shutting down or rebooting. It asks systemctl, which also

@@ -14,7 +14,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/strakeproject/strake/cloudconfig/boot"
 	"github.com/strakeproject/strake/cloudconfig/cluster"
 	"github.com/strakeproject/strake/cloudconfig/network"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 )
 
 // program is one run of coreos-cloudinit.

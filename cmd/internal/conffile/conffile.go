@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // Line is a line that is not empty, a comment or a section header.

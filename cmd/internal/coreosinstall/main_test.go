@@ -5,7 +5,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 )
 
 func TestMain(m *testing.M) {

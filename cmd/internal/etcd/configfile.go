@@ -11,7 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/internal/yamllimit"
+	"github.com/strakeproject/strake/internal/config/yamllimit"
 )
 
 // configFile supplies flag values from the --config-file to kong, the flag parser. The command

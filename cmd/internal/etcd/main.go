@@ -23,7 +23,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/rpc"
 	"github.com/strakeproject/strake/kv/server"

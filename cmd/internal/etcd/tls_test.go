@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/proctest"
-	"github.com/strakeproject/strake/internal/certtest"
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 	"github.com/strakeproject/strake/kv"
 )
 

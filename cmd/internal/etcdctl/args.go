@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/cmd/internal/goflags"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // normalise converts a command line of etcdctl 3.4 to the form that kong expects: the command,

@@ -26,7 +26,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/rpc"
 )

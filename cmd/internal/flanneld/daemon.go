@@ -16,7 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/overlay/daemon"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 var speed = flag.Bool("speed", false, "also run testdata/speed.sh, which needs an idle machine")

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 )
 
 type archiveFlags struct {

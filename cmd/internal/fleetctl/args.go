@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 )
 
 // normalize converts a command line of fleet 1.0 into one that kong can parse:

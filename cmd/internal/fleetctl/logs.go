@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/logs"
-	"github.com/strakeproject/strake/internal/twin"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/record"

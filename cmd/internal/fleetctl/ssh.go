@@ -14,7 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/host/machineid"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"

@@ -17,7 +17,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/usertext"
+	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/login1"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"

@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
-	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/host/machineid"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 )

@@ -14,7 +14,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 )
 
 // Process is a process whose stderr goes to the output of the test. It is killed when the test

@@ -14,7 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
 )

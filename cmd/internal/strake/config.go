@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/config/settings"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/fleet"

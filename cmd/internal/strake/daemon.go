@@ -9,7 +9,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/node/install"

@@ -10,7 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 )

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
-	"github.com/strakeproject/strake/internal/distro"
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/distro"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/node/install"

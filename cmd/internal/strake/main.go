@@ -24,7 +24,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/cmd/internal/updateclient"
-	"github.com/strakeproject/strake/internal/flagtext"
+	"github.com/strakeproject/strake/internal/text/flagtext"
 )
 
 // cli has the commands. The help keeps their order, so the daily ones come first.

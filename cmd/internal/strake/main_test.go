@@ -6,7 +6,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/config/settings"
 )
 
 func TestMain(m *testing.M) {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
-	"github.com/strakeproject/strake/internal/oschannel"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/schedule/node"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 func TestMain(m *testing.M) {

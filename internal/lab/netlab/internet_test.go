@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 func internet(t *testing.T, access ...netlab.Access) (*netlab.Internet, []*netlab.Host) {

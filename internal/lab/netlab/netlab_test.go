@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/lab/netlab"
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 // network returns a network with two hosts.

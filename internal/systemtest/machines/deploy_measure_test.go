@@ -19,9 +19,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/strakeproject/strake/internal/certtest"
 	"github.com/strakeproject/strake/internal/lab/machinelab"
 	"github.com/strakeproject/strake/internal/lab/netlab"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 var comparedRelease = flag.String("release", lastRelease, "commit that the comparisons measure, too; empty for none")

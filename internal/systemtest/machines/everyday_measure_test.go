@@ -13,9 +13,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/strakeproject/strake/internal/certtest"
 	"github.com/strakeproject/strake/internal/lab/machinelab"
 	"github.com/strakeproject/strake/internal/lab/netlab"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 // TestMeasureEverydayCommands times the commands, routes and pages of Strake and of its last release, each on three

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/certtest"
 	"github.com/strakeproject/strake/internal/lab/machinelab"
 	"github.com/strakeproject/strake/internal/lab/netlab"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 	"github.com/strakeproject/strake/schedule/ingress"
 )
 

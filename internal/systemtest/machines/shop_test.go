@@ -17,8 +17,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/strakeproject/strake/internal/certtest"
 	"github.com/strakeproject/strake/internal/lab/netlab"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 // startPebble runs the test CA Pebble on a host with the address own. For the CA, each name has the address site.

@@ -34,7 +34,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/labtest"
+	"github.com/strakeproject/strake/internal/testing/labtest"
 )
 
 var (

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 )
 
 // coreosConfig has the shape of the cloud-configs that people wrote for CoreOS.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 )
 
 // Start starts a cluster with one member and returns its client address, host:port. The

@@ -6,7 +6,7 @@ import (
 	"net"
 	"net/url"
 
-	"github.com/strakeproject/strake/internal/unixurl"
+	"github.com/strakeproject/strake/internal/net/unixurl"
 )
 
 // Parse parses a URL that has a scheme, a host and a port, and no path. With the schemes unix and unixs, host

@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/strakeproject/strake/internal/pebbleguard"
+	"github.com/strakeproject/strake/internal/raft/pebbleguard"
 )
 
 // A DB is an open Pebble database.

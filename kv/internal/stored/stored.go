@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/strakeproject/strake/internal/wire"
+	"github.com/strakeproject/strake/internal/raft/wire"
 )
 
 // A Decoder reads the fields of a record or a command.

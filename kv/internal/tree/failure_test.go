@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/strakeproject/strake/internal/pebbleguard"
+	"github.com/strakeproject/strake/internal/raft/pebbleguard"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/tree"
 )

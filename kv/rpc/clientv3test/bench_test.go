@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/testing/certtest"
 )
 
 var value = base64.StdEncoding.EncodeToString(randomBytes(192))

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/underlay"
 )

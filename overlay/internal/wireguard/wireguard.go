@@ -25,7 +25,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/strakeproject/strake/internal/kernel"
+	"github.com/strakeproject/strake/internal/net/kernel"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/underlay"
 )

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/testing/porttest"
 	"github.com/strakeproject/strake/raftstore"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/strakeproject/strake/internal/pebbleguard"
+	"github.com/strakeproject/strake/internal/raft/pebbleguard"
 	"github.com/strakeproject/strake/raftstore"
 )
 

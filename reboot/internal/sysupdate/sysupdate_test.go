@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/oschannel/releasetest"
+	"github.com/strakeproject/strake/internal/host/oschannel/releasetest"
 	"github.com/strakeproject/strake/reboot/internal/sysupdate"
 	"github.com/strakeproject/strake/reboot/rollout"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

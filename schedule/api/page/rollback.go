@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

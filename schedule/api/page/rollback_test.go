@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/schedule/internal/releases/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"

@@ -39,7 +39,7 @@ import (
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/internal/engineparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/engineparts"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/engineparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/engineparts"
 )
 
 // scrape returns the metrics of an engine, without help texts and types.

@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
-	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

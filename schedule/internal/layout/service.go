@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/standin"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
+	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -8,7 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -11,13 +11,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/buildcontext"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/buildcontext"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/builds"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/releases/builds"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

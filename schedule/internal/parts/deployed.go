@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/strakeproject/strake/internal/twin"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -7,7 +7,7 @@ import (
 	"errors"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/session"
+	"github.com/strakeproject/strake/schedule/internal/access/session"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -12,10 +12,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/container/imagearchive"
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/imagearchive"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/backend"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"

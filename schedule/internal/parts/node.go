@@ -7,12 +7,12 @@ import (
 	"io"
 	"time"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/outdated"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
+	"github.com/strakeproject/strake/schedule/internal/sites/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/status/outdated"
 	"github.com/strakeproject/strake/unit"
 )
 

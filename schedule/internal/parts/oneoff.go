@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 )

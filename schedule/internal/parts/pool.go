@@ -15,14 +15,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/backend"
-	"github.com/strakeproject/strake/schedule/internal/copies"
-	"github.com/strakeproject/strake/schedule/internal/label"
-	"github.com/strakeproject/strake/schedule/internal/pool"
-	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/data/copies"
+	"github.com/strakeproject/strake/schedule/internal/data/pool"
+	"github.com/strakeproject/strake/schedule/internal/data/restic"
+	"github.com/strakeproject/strake/schedule/internal/data/transfer"
+	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -6,7 +6,7 @@ import (
 	"context"
 
 	"github.com/strakeproject/strake/internal/friend"
-	"github.com/strakeproject/strake/internal/localclient"
+	"github.com/strakeproject/strake/internal/net/localclient"
 )
 
 // CheckStoreAccess returns an error if a control group belongs to a container that may not use the store, see

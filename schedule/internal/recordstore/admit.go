@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

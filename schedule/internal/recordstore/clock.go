@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -8,12 +8,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/level"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
-	"github.com/strakeproject/strake/schedule/internal/proposal"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/proposal"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

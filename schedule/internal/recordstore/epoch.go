@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/epoch"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/epoch"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/status"
-	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

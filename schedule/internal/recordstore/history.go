@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/unit"
 )
 

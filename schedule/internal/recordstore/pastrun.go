@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

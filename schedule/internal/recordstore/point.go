@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/errkind"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/errkind"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/hostcert"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/remains"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/remains"
+	"github.com/strakeproject/strake/schedule/internal/sites/hostcert"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

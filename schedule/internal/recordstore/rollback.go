@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
-	"github.com/strakeproject/strake/schedule/internal/release"
-	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/internal/text/distinct"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/unittext"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/standin"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
+	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/strakeproject/strake/schedule/internal/release"
+	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -6,7 +6,7 @@ import (
 	"maps"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/stored"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 )
 
 // SetSupply writes the Supply of a unit on a machine.

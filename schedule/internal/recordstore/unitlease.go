@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/label"
+	"github.com/strakeproject/strake/schedule/internal/base/label"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -8,9 +8,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/procedure"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
+	"github.com/strakeproject/strake/schedule/internal/data/transition"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/transition"
-	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/wording"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/agentparts"
-	"github.com/strakeproject/strake/schedule/internal/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

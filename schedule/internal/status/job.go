@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/strakeproject/strake/internal/calendar"
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/wording"
+	"github.com/strakeproject/strake/internal/config/calendar"
+	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

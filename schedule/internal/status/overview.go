@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/layout"
-	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )

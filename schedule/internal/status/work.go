@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
-	"github.com/strakeproject/strake/schedule/internal/planned"
+	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 	"github.com/strakeproject/strake/schedule/record"
 )
 

@@ -15,10 +15,10 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/oschannel"
-	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/config/settings"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
+	"github.com/strakeproject/strake/internal/host/command"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 )
 
 //go:embed strake.service

@@ -15,9 +15,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/oschannel"
-	"github.com/strakeproject/strake/internal/settings"
+	"github.com/strakeproject/strake/internal/config/settings"
+	"github.com/strakeproject/strake/internal/host/command"
+	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/internal/wait"
 )
 

@@ -26,7 +26,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/host/atomicfile"
 )
 
 // AddressLife is how long an address outlasts its unit. An update, a reboot and a drain all unload a unit.

@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
 )
 
 // UseBackups adds the last source of an own image. Call it before all other methods. The callback passes the archive of

@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/imagearchive"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 )
 
 // This file is about the HEALTHCHECK of an image. Podman drops it if the image has OCI's format, and never merges it

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/strakeproject/strake/internal/imagearchive"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/vbatts/tar-split/tar/asm"
 	"github.com/vbatts/tar-split/tar/storage"
 
-	"github.com/strakeproject/strake/internal/imagearchive"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 )
 
 // layer is an entry of the list in a storage of Podman with the driver overlay. No command lists the layers.

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/imagearchive"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )

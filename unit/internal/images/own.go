@@ -16,8 +16,8 @@ import (
 
 	"github.com/distribution/reference"
 
-	"github.com/strakeproject/strake/internal/imagearchive"
-	"github.com/strakeproject/strake/internal/podmanhost"
+	"github.com/strakeproject/strake/internal/container/imagearchive"
+	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/unit"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 )
 
 // ComposeSection is for package unit, which imports no package with I/O.

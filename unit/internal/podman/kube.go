@@ -11,7 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/internal/yamllimit"
+	"github.com/strakeproject/strake/internal/config/yamllimit"
 )
 
 // Kube is what the YAML of a .kube file needs from a machine.

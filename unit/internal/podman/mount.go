@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/container/composefile"
 )
 
 // Mount is a volume or a path that a container mounts.

@@ -17,8 +17,8 @@ import (
 
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/host/command"
 )
 
 const (
