@@ -123,7 +123,7 @@ func TestTheLatestBackupIsTheOneMadeLast(t *testing.T) {
 				}
 				save(c.second, 2)
 				if c.isUnnumbered {
-					p.locked(p.dropNumbers)
+					p.locked(func() { p.dropNumbers() })
 				}
 
 				g := p.group()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -214,7 +213,7 @@ func TestAPlanRefusesAClusterBeforeTheLastRelease(t *testing.T) {
 		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: oldCluster{}}))})
 		w.ok(err)
 		ctx := w.Context()
-		listener := pipes{ctx, make(chan net.Conn)}
+		listener := newPipes(ctx)
 		go server.Serve(ctx, listener)
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 		w.ok(err)

@@ -2,7 +2,6 @@ package deploy_test
 
 import (
 	"context"
-	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -40,7 +39,7 @@ func (w *world) desiredStates() (text string) {
 func (w *world) becomeOperator() {
 	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg)})
 	w.ok(err)
-	listener := pipes{w.Context(), make(chan net.Conn)}
+	listener := newPipes(w.Context())
 	go http.Serve(listener, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		server.ServeHTTP(out, r.WithContext(api.WithCaller(r.Context(), api.Caller{Name: "grant ops", Role: api.RoleOperate})))
 	}))

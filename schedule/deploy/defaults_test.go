@@ -3,7 +3,6 @@ package deploy_test
 import (
 	"encoding/json"
 	"errors"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -98,7 +97,7 @@ func TestAnOlderClusterGetsNoDefaults(t *testing.T) {
 	simulate(t, func(w *world) {
 		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(recordstore.New(w.store, recordstore.Config{Level: levelBeforeDefaults{}})), Backend: backend.Sources{Images: w}})
 		w.ok(err)
-		listener := pipes{w.Context(), make(chan net.Conn)}
+		listener := newPipes(w.Context())
 		go server.Serve(w.Context(), listener)
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 		w.ok(err)

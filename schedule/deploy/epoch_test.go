@@ -85,7 +85,7 @@ func (m *model) find(v unit.Volume) (dataCopy, error) {
 // swap replaces a volume, and returns the old one. Without a next one, it removes the volume.
 func (w *world) swap(machine, volume string, next ...dataCopy) (old dataCopy) {
 	w.locked(func() {
-		at := place{machine, volume}
+		at := place{machine: machine, volume: volume}
 		old = w.copies[at]
 		if delete(w.copies, at); next != nil {
 			w.copies[at] = next[0]
@@ -177,7 +177,9 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 func TestATimerRestsWhileItsJobWaitsForData(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(dbOnM1 + "[Service]\nType=oneshot\n-- db.timer --\n[Timer]\nOnCalendar=daily\n")
-		w.locked(func() { w.copies[place{"m1", "rows"}], w.copies[place{"m1", "/srv/wal"}] = dataCopy{}, dataCopy{} })
+		w.locked(func() {
+			w.copies[place{machine: "m1", volume: "rows"}], w.copies[place{machine: "m1", volume: "/srv/wal"}] = dataCopy{}, dataCopy{}
+		})
 		time.Sleep(2 * time.Minute)
 		right := w.swap("m1", "rows")
 		time.Sleep(time.Minute)

@@ -1,7 +1,6 @@
 package deploy_test
 
 import (
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -18,7 +17,7 @@ func TestABadFileReachesOneInstanceAlsoIfTheRequestsAreSlow(t *testing.T) {
 	simulate(t, func(w *world) {
 		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg)})
 		w.ok(err)
-		listener := pipes{w.Context(), make(chan net.Conn)}
+		listener := newPipes(w.Context())
 		go http.Serve(listener, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPut {
 				time.Sleep(4 * time.Second)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -283,7 +282,7 @@ func TestAClientThatDiesChangesAllOrNothing(t *testing.T) {
 			server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}})
 			w.ok(err)
 			var requests atomic.Int32
-			listener := pipes{w.Context(), make(chan net.Conn)}
+			listener := newPipes(w.Context())
 			go http.Serve(listener, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 				if requests.Add(1) > last {
 					die()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -47,7 +46,7 @@ func withFleet(t *testing.T, test func(w *world, runner *unitmemory.Runner)) {
 		f, err := fleet.Open(t.Context(), fleet.Config{Registry: (*registry.Registry)(w.reg), Runner: runner, Machine: record.Machine{ID: "m1"}})
 		w.ok(err)
 		defer f.Close()
-		listener := pipes{t.Context(), make(chan net.Conn)}
+		listener := newPipes(t.Context())
 		go f.Run(t.Context(), listener)
 		<-f.Joined()
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})

@@ -137,7 +137,7 @@ func (s *simulation) addHost(cfg *agent.Config) {
 	s.beside = func(ctx context.Context) {
 		var parts sync.WaitGroup
 		defer parts.Wait()
-		s.locked(func() { h.listener = pipes{ctx, make(chan net.Conn)} })
+		s.locked(func() { h.listener = newPipes(ctx) })
 		changed := make(chan struct{}, 1)
 		parts.Go(func() { _ = server.Serve(ctx, h.listener) })
 		parts.Go(func() { h.monitor.Run(ctx, changed) })

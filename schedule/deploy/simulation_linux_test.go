@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	seeds     = flag.Int("deploy.seeds", 4, "number of simulated clusters")
-	firstSeed = flag.Int("deploy.seed", 0, "seed of the first simulated cluster")
+	seeds     = flag.Int("simulation.seeds", 4, "number of simulated clusters")
+	firstSeed = flag.Int("simulation.seed", 0, "seed of the first simulated cluster")
 )
 
 const (

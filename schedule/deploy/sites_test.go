@@ -297,7 +297,7 @@ func (w *world) serveHTTPS(sources backend.Sources) (stop func()) {
 	w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
 	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: sources})
 	w.ok(err)
-	listener := pipes{w.Context(), make(chan net.Conn)}
+	listener := newPipes(w.Context())
 	go server.Serve(w.Context(), listener)
 	client, err := api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 	w.ok(err)

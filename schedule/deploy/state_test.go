@@ -3,7 +3,6 @@ package deploy_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -33,7 +32,7 @@ func (w *world) guardData() *clusterLevel {
 	w.reg = recordstore.New(w.store, recordstore.Config{SecretKey: secretKey, GuardData: true, Level: l})
 	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w, Findings: unreachable{w.reg}}})
 	w.ok(err)
-	listener := pipes{w.Context(), make(chan net.Conn)}
+	listener := newPipes(w.Context())
 	go server.Serve(w.Context(), listener)
 	w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 	w.ok(err)

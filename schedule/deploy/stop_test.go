@@ -2,7 +2,6 @@ package deploy_test
 
 import (
 	"errors"
-	"net"
 	"net/http"
 	"path"
 	"testing"
@@ -80,7 +79,7 @@ func TestRestartWorksOnAServerWithoutMoves(t *testing.T) {
 func (w *world) clientWithMoves(handle func(out http.ResponseWriter, r *http.Request, server http.Handler)) *api.Client {
 	server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg)})
 	w.ok(err)
-	listener := pipes{w.Context(), make(chan net.Conn)}
+	listener := newPipes(w.Context())
 	go http.Serve(listener, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost && path.Base(r.URL.Path) == "moves" {
 			handle(out, r, server)

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -34,7 +35,7 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-var verbose = flag.Bool("deploy.log", false, "print the logs of engines and agents")
+var verbose = flag.Bool("fakecluster.log", false, "print the logs of engines and agents")
 
 const ttl = 10 * time.Second
 
@@ -100,6 +101,7 @@ func (c *wallClocks) read(id string) time.Time {
 }
 
 func simulate(t *testing.T, test func(w *world)) {
+	debug.SetGCPercent(800) // a cluster makes much garbage on a small heap
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Second) }) // net/http lingers after a request whose body was not read
 		store := memory.New()
@@ -113,7 +115,7 @@ func simulate(t *testing.T, test func(w *world)) {
 		}
 		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w}})
 		w.ok(err)
-		listener := pipes{t.Context(), make(chan net.Conn)}
+		listener := newPipes(t.Context())
 		go server.Serve(t.Context(), listener)
 		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
 		w.ok(err)
@@ -324,6 +326,8 @@ type pipes struct {
 	ctx   context.Context
 	conns chan net.Conn
 }
+
+func newPipes(ctx context.Context) pipes { return pipes{ctx, make(chan net.Conn)} }
 
 func (p pipes) dial(context.Context, string, string) (net.Conn, error) {
 	client, server := net.Pipe()
