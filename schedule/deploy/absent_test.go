@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 )
@@ -25,17 +26,17 @@ func webWith(keys ...string) string {
 }
 
 // applyWithoutNotes stores the units of a project as version 0.5.0 did.
-func (w *world) applyWithoutNotes(text string) {
+func applyWithoutNotes(w *fakecluster.World, text string) {
 	w.Helper()
-	dir := w.onDisk("shop", "-- compose.yaml --\n"+text+"\n")
+	dir := w.OnDisk("shop", "-- compose.yaml --\n"+text+"\n")
 	project, err := compose.Load(w.Context(), dir, compose.Options{})
-	w.ok(err)
-	w.ok(os.WriteFile(filepath.Join(dir, "shop.quadlets"), []byte(project.Quadlets()), 0o644))
+	w.OK(err)
+	w.OK(os.WriteFile(filepath.Join(dir, "shop.quadlets"), []byte(project.Quadlets()), 0o644))
 	folder, err := deploy.ReadDir(dir)
-	w.ok(err)
-	plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
-	w.ok(err)
-	w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+	w.OK(err)
+	plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{})
+	w.OK(err)
+	w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
 }
 
 var valuesOfVariables = map[string]struct{ text, value, place string }{
@@ -68,18 +69,18 @@ func TestAnUnsetVariableReplacesNoRunningValue(t *testing.T) {
 	for name, c := range valuesOfVariables {
 		for _, hasNotes := range []bool{true, false} {
 			t.Run(fmt.Sprint(name, "/notes=", hasNotes), func(t *testing.T) {
-				simulate(t, func(w *world) {
+				fakecluster.Run(t, func(w *fakecluster.World) {
 					laptop := c.text + "-- .env --\nKEY=" + c.value
 					if hasNotes {
-						w.wantProject(laptop, "", webStarts)
+						w.WantProject(laptop, "", webStarts)
 					} else {
-						w.applyWithoutNotes(laptop)
+						applyWithoutNotes(w, laptop)
 					}
-					w.wantProject(laptop, "", noChange)
-					w.wantProject(c.text, "KEY="+c.value, noChange)
+					w.WantProject(laptop, "", noChange)
+					w.WantProject(c.text, "KEY="+c.value, noChange)
 
-					_, err := w.planProject(c.text, "")
-					w.want(err, ".*"+keyIsAbsent+".* add --env KEY=")
+					_, err := w.PlanProject(c.text, "")
+					w.Want(err, ".*"+keyIsAbsent+".* add --env KEY=")
 					if faults := unit.FileErrors(err); len(faults) != 1 || fmt.Sprint(faults[0].File, ":", faults[0].Line) != c.place {
 						w.Errorf("got the error %v, want one at %s", err, c.place)
 					}
@@ -87,9 +88,9 @@ func TestAnUnsetVariableReplacesNoRunningValue(t *testing.T) {
 						w.Errorf("the error %q shows the value", err)
 					}
 
-					w.wantProject(c.text, "--env=KEY=", webReplaced)
-					_, err = w.planProject(c.text, "")
-					w.ok(err)
+					w.WantProject(c.text, "--env=KEY=", webReplaced)
+					_, err = w.PlanProject(c.text, "")
+					w.OK(err)
 				})
 			})
 		}
@@ -99,11 +100,11 @@ func TestAnUnsetVariableReplacesNoRunningValue(t *testing.T) {
 func TestAVariableThatWasUnsetBeforeHindersNoEdit(t *testing.T) {
 	for name, c := range valuesOfVariables {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, func(w *world) {
-				w.wantProject(c.text, "", webStarts)
-				w.wantProject(c.text, "", noChange)
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				w.WantProject(c.text, "", webStarts)
+				w.WantProject(c.text, "", noChange)
 				edit := strings.NewReplacer("sample", "other", "latest", "2", "8080", "80", "64m", "32m", "1s", "3s", "run", "walk", "image: web\n", "image: new\n")
-				w.wantProject(edit.Replace(c.text), "", webReplaced)
+				w.WantProject(edit.Replace(c.text), "", webReplaced)
 			})
 		})
 	}
@@ -207,9 +208,9 @@ func TestOnlyAnAbsentValueIsRefused(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, func(w *world) {
+			fakecluster.Run(t, func(w *fakecluster.World) {
 				for _, step := range steps {
-					w.wantProject(step[0], step[1], step[2])
+					w.WantProject(step[0], step[1], step[2])
 				}
 			})
 		})
@@ -221,27 +222,27 @@ func TestAnUnsetVariableReplacesNoArgumentOfABuild(t *testing.T) {
 		return "services: {web: {build: {context: ., dockerfile_inline: FROM scratch, args: " + args + "}}}\n-- .dockerignore --\n*\n"
 	}
 	inWorkshop(t, func(w *workshop) {
-		w.wantProject(built("{KEY: a}"), "", webStarts)
-		w.wantProject(built("[KEY]"), "KEY=a", webReplaced)
-		w.wantProject(built("[KEY]"), "KEY=a", noChange)
-		w.wantProject(built("[KEY]"), "", keyIsAbsent)
-		w.wantProject(built("{A: '${KEY:-b}'}"), "", keyIsAbsent)
-		w.wantProject(built("{A: '${KEY:-b}'}"), "--env=KEY=", webReplaced)
-		w.wantProject(built("{A: '${KEY:-b}'}"), "", noChange)
-		w.wantProject(built("{A: '${KEY:-c}'}"), "", webReplaced)
+		w.WantProject(built("{KEY: a}"), "", webStarts)
+		w.WantProject(built("[KEY]"), "KEY=a", webReplaced)
+		w.WantProject(built("[KEY]"), "KEY=a", noChange)
+		w.WantProject(built("[KEY]"), "", keyIsAbsent)
+		w.WantProject(built("{A: '${KEY:-b}'}"), "", keyIsAbsent)
+		w.WantProject(built("{A: '${KEY:-b}'}"), "--env=KEY=", webReplaced)
+		w.WantProject(built("{A: '${KEY:-b}'}"), "", noChange)
+		w.WantProject(built("{A: '${KEY:-c}'}"), "", webReplaced)
 	})
 }
 
 func TestAVariableForTheProxyOrTheServerRestartsNothingAndIsNeededAfterwards(t *testing.T) {
 	for option, value := range map[string]string{"DrainTimeout: '${KEY:-5s}'": "9s", "External: '${KEY:-/srv/a}'": "/srv/b"} {
 		text := webWith("restart: always", "x-fleet: {"+option+"}")
-		simulate(t, func(w *world) {
-			w.wantProject(text, "", webStarts)
-			plan, err := w.planProject(text, "KEY="+value)
-			w.ok(err)
-			w.want(fmt.Sprint(plan.Changes, plan.Restarts()), `\[replace shop-web.container\] \[\]`)
-			w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
-			w.wantProject(text, "", keyIsAbsent)
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			w.WantProject(text, "", webStarts)
+			plan, err := w.PlanProject(text, "KEY="+value)
+			w.OK(err)
+			w.Want(fmt.Sprint(plan.Changes, plan.Restarts()), `\[replace shop-web.container\] \[\]`)
+			w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
+			w.WantProject(text, "", keyIsAbsent)
 		})
 	}
 }

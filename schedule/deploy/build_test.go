@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/parts/backend"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/releases/builds"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -33,7 +34,7 @@ import (
 // workshop is a world whose API builds. The machine m3 has the architecture arm64 once mix has run. An image depends
 // on the Dockerfile, the flags, and the files whose names end in .src. A Dockerfile with FAIL fails.
 type workshop struct {
-	*world
+	*fakecluster.World
 	dir     string
 	server  *api.Server
 	records kv.Store
@@ -44,8 +45,8 @@ type workshop struct {
 }
 
 func inWorkshop(t *testing.T, test func(w *workshop)) {
-	simulate(t, func(world *world) {
-		w := &workshop{world: world, records: memory.New(), dir: filepath.Join(t.TempDir(), "shop")}
+	fakecluster.Run(t, func(world *fakecluster.World) {
+		w := &workshop{World: world, records: memory.New(), dir: filepath.Join(t.TempDir(), "shop")}
 		w.serve(w)
 		w.restart("amd64")
 		test(w)
@@ -54,22 +55,22 @@ func inWorkshop(t *testing.T, test func(w *workshop)) {
 
 func (w *workshop) serve(builder backend.Builder) {
 	var err error
-	w.server, err = api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.reg), Backend: backend.Sources{Images: w.world, Builder: builder}})
-	w.ok(err)
-	w.client, err = w.server.Client(api.ClientConfig{})
-	w.ok(err)
-	w.Cleanup(w.client.Close)
+	w.server, err = api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(w.Registry), Backend: backend.Sources{Images: w.World, Builder: builder}})
+	w.OK(err)
+	w.Client, err = w.server.Client(api.ClientConfig{})
+	w.OK(err)
+	w.Cleanup(w.Client.Close)
 }
 
 func (w *workshop) restart(archOfM3 string) {
-	w.configure = func(c *agent.Config) {
+	w.Configure = func(c *agent.Config) {
 		c.Machine.Facts["arch"] = "amd64"
 		if c.Machine.ID == "m3" {
 			c.Machine.Facts["arch"] = archOfM3
 		}
 	}
 	for _, id := range []string{"m1", "m2", "m3"} {
-		w.powerOn(id)
+		w.PowerOn(id)
 	}
 	time.Sleep(3 * time.Second)
 }
@@ -120,7 +121,7 @@ func (w *workshop) BuildSources(ctx context.Context, ids []string) (all map[stri
 func (w *workshop) write(files ...string) {
 	for pair := range slices.Chunk(files, 2) {
 		name := filepath.Join(w.dir, pair[0])
-		w.ok(errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(pair[1]), 0o644)))
+		w.OK(errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(pair[1]), 0o644)))
 	}
 }
 
@@ -129,7 +130,7 @@ func (w *workshop) plan(o deploy.PlanOptions) (*deploy.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	plan, err := deploy.NewPlan(w.Context(), w.client, dir.Folder, o)
+	plan, err := deploy.NewPlan(w.Context(), w.Client, dir.Folder, o)
 	if err == nil {
 		plan.Warnings = append(plan.Warnings, dir.Warnings...)
 	}
@@ -141,11 +142,11 @@ func (w *workshop) expect(o deploy.PlanOptions, want ...string) (warnings string
 	w.Helper()
 	w.builds = nil
 	plan, err := w.plan(o)
-	w.ok(err)
+	w.OK(err)
 	if w.builds != nil {
 		w.Errorf("the plan has built %q", w.builds)
 	}
-	w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+	w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
 	got := w.builds
 	for _, c := range plan.Changes {
 		got = append(got, c.String())
@@ -158,10 +159,10 @@ func (w *workshop) expect(o deploy.PlanOptions, want ...string) (warnings string
 
 func (w *workshop) stored(name string) *unit.File {
 	w.Helper()
-	u, err := w.client.Unit(w.Context(), name)
-	w.ok(err)
+	u, err := w.Client.Unit(w.Context(), name)
+	w.OK(err)
 	f, err := u.File()
-	w.ok(err)
+	w.OK(err)
 	return f
 }
 
@@ -171,8 +172,8 @@ func TestAPlanNamesTheLinesThatPodmanBuildsOtherwise(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("compose.yaml", "services: {web: {build: app}}", "app/Dockerfile", "FROM a\nCOPY --link a b\nCOPY --parents a b\nRUN <<END\ntrue\nEND")
 		plan, err := w.plan(plain)
-		w.ok(err)
-		w.want(plan.Warnings, `\[app/Dockerfile: line 3: Podman 5.4 refuses --parents: write one COPY for each folder\]`)
+		w.OK(err)
+		w.Want(plan.Warnings, `\[app/Dockerfile: line 3: Podman 5.4 refuses --parents: write one COPY for each folder\]`)
 	})
 }
 
@@ -218,7 +219,7 @@ func TestAnUnchangedContextBuildsAndRestartsNothing(t *testing.T) {
 		t.Log("after an undo, the folder comes back")
 		w.write("app/a.src", "2")
 		w.expect(plain, withReadme, "replace shop-web.container")
-		w.ok(w.undoRollouts("shop-web.container"))
+		w.OK(w.UndoRollouts("shop-web.container"))
 		time.Sleep(time.Minute)
 		w.expect(plain, withReadme, "replace shop-web.container")
 	})
@@ -228,17 +229,17 @@ func TestAFailedBuildChangesNothing(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("compose.yaml", "services: {a: {build: a}, b: {build: b}}", "a/Dockerfile", "FROM a", "b/Dockerfile", "FROM b")
 		w.expect(plain, "localhost/shop-a amd64 Dockerfile", "localhost/shop-b amd64 Dockerfile", "start shop-a.container", "start shop-b.container")
-		before := w.stored("shop-a.container").String() + w.countStarts()
+		before := w.stored("shop-a.container").String() + w.CountStarts()
 
 		w.write("compose.yaml", "services: {a: {build: {context: a, args: [KEY=hunter2]}}, b: {build: b}, c: {image: c}}", "b/Dockerfile", "FAIL")
 		plan, err := w.plan(plain)
-		w.ok(err)
+		w.OK(err)
 		shown := fmt.Sprint(plan.Builds, plan.Diff(deploy.Change{Unit: "shop-a.container"}))
 		if want := "[build localhost/shop-a for amd64 from ./a (1 kB) build localhost/shop-b for amd64 from ./b (1 kB)]The image localhost/shop-a would be built.\n"; shown != want {
 			t.Errorf("got %q, want %q", shown, want)
 		}
 		var lines []string
-		err = plan.Apply(w.Context(), w.client, deploy.WaitOptions{Report: func(e deploy.Event) { lines = append(lines, e.BuildOutput) }})
+		err = plan.Apply(w.Context(), w.Client, deploy.WaitOptions{Report: func(e deploy.Event) { lines = append(lines, e.BuildOutput) }})
 		const want = "shop-b.build: the build of localhost/shop-b for amd64 has failed, so nothing was changed: exit status 1"
 		if _, ok := errors.AsType[*deploy.BuildError](err); !ok || err.Error() != want || strings.Join(lines, ",") != ",STEP 1,STEP 2,,STEP 1,STEP 2" {
 			t.Errorf("got the error %v after %q", err, lines)
@@ -246,13 +247,13 @@ func TestAFailedBuildChangesNothing(t *testing.T) {
 
 		w.write("b/Dockerfile", "FROM b2")
 		plan, err = w.plan(plain)
-		w.ok(err)
+		w.OK(err)
 		w.write("b/late.src", "")
-		if err := plan.Apply(w.Context(), w.client, deploy.WaitOptions{}); err == nil || !strings.Contains(err.Error(), "the files have changed") {
+		if err := plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}); err == nil || !strings.Contains(err.Error(), "the files have changed") {
 			t.Errorf("after an edit since the plan, got the error %v", err)
 		}
-		units, err := w.client.Units(w.Context())
-		if after := w.stored("shop-a.container").String() + w.countStarts(); after != before || len(units) != 2 {
+		units, err := w.Client.Units(w.Context())
+		if after := w.stored("shop-a.container").String() + w.CountStarts(); after != before || len(units) != 2 {
 			t.Errorf("got %d units, the error %v, and\n%s\nwant\n%s", len(units), err, after, before)
 		}
 	})
@@ -297,7 +298,7 @@ func TestBuildsHaveDockersMeaning(t *testing.T) {
 				w.write(c.files...)
 				w.expect(plain, c.want...)
 				w.expect(plain)
-				units, err := w.client.Units(w.Context())
+				units, err := w.Client.Units(w.Context())
 				if text := fmt.Sprint(units); err != nil || strings.Contains(text, ".build") || strings.Contains(text, "build.service") {
 					t.Errorf("got the error %v, and the units %s", err, text)
 				}
@@ -309,11 +310,11 @@ func TestBuildsHaveDockersMeaning(t *testing.T) {
 func TestAnImageThatNoRegistryHasIsBuilt(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("compose.yaml", "services: {web: {build: app, image: acme/app}, job: {image: acme/app}}", "app/Dockerfile", "FROM a")
-		w.locked(func() { w.isDown = true })
+		w.Locked(func() { w.IsDown = true })
 		plan, err := w.plan(plain)
-		w.ok(err)
-		w.locked(func() { w.isDown = false })
-		w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+		w.OK(err)
+		w.Locked(func() { w.IsDown = false })
+		w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
 		w.write("app/a.src", "1")
 		w.expect(plain, "localhost/shop-web amd64 Dockerfile a.src", "replace shop-job.container", "replace shop-web.container")
 	})
@@ -326,9 +327,9 @@ func TestABaseFromAnotherServiceIsBuiltFirst(t *testing.T) {
 		for _, text := range []string{"1", "2"} {
 			w.write("base/a.src", text)
 			plan, err := w.plan(plain)
-			w.ok(err)
+			w.OK(err)
 			w.builds = nil
-			w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+			w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
 			const want = "localhost/shop-base amd64 Dockerfile a.src, localhost/shop-web amd64 Dockerfile --build-context=acme/base=container-image://"
 			if got := strings.Join(w.builds, ", "); !strings.HasPrefix(got, want) || len(got) != len(want)+64 || len(plan.Changes) != 1 {
 				t.Errorf("got %s and %v, want %sID", got, plan.Changes, want)
@@ -361,9 +362,9 @@ func TestInstancesGetTheImageOfTheirTemplate(t *testing.T) {
 		w.write("web@.container", "[Container]\nImage=app.build", "app.build", "[Build]\nImageTag=localhost/app\nSetWorkingDirectory=./src", "src/Dockerfile", "FROM a")
 		w.expect(plain, "localhost/app amd64 Dockerfile", "submit web@.container")
 		scale := func(n int) {
-			plan, err := deploy.NewScalePlan(w.Context(), w.client, deploy.Scale{Template: "web", Instances: n})
-			w.ok(err)
-			w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+			plan, err := deploy.NewScalePlan(w.Context(), w.Client, deploy.Scale{Template: "web", Instances: n})
+			w.OK(err)
+			w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
 		}
 		scale(1)
 		w.expect(plain)
@@ -379,7 +380,7 @@ func TestInstancesGetTheImageOfTheirTemplate(t *testing.T) {
 		built := w.stored("web@.container").Images()
 		w.write("src/a.src", "undone")
 		w.expect(plain, "localhost/app amd64 Dockerfile a.src", "replace web@1.container", "replace web@2.container", "submit web@.container")
-		w.ok(w.undoRollouts("web@1.container", "web@2.container"))
+		w.OK(w.UndoRollouts("web@1.container", "web@2.container"))
 		if got := w.stored("web@.container").Images(); !got.Has(built) {
 			w.Errorf("got the images %v, want %v", got, built)
 		}
@@ -392,7 +393,7 @@ func TestAClusterThatCannotBuildOnceGetsTheContextInTheUnit(t *testing.T) {
 		w.write("compose.yaml", "services: {web: {build: {context: app, args: [LICENSE=hunter2]}}}", "app/Dockerfile", "FROM alpine", "app/a.pem", "top secret",
 			"app/.dockerignore", "*.pem\nbig", "app/big", strings.Repeat("x", 2<<20))
 		plan, err := w.plan(plain)
-		w.ok(err)
+		w.OK(err)
 		if text := plan.Diff(plan.Changes[0]); strings.Contains(text, "hunter2") || !strings.Contains(text, "--build-arg=LICENSE=(hidden)") {
 			t.Errorf("the diff is\n%s", text)
 		}
@@ -405,14 +406,14 @@ func TestAClusterThatCannotBuildOnceGetsTheContextInTheUnit(t *testing.T) {
 		if _, err := w.plan(plain); err == nil || !strings.Contains(err.Error(), "once all machines run this version") {
 			t.Errorf("with a large context, got the error %v", err)
 		}
-		w.ok(os.Remove(w.dir + "/app/large"))
+		w.OK(os.Remove(w.dir + "/app/large"))
 
 		t.Log("an earlier version has stored the ignored files, too")
 		main, files := f.SplitFiles()
 		files["app/a.pem"] = "top secret"
 		f, err = main.WithFiles(files)
-		w.ok(err)
-		w.ok(w.client.PutUnit(w.Context(), api.NewUnit("shop-web.container", f, record.Launched)))
+		w.OK(err)
+		w.OK(w.Client.PutUnit(w.Context(), api.NewUnit("shop-web.container", f, record.Launched)))
 		time.Sleep(time.Minute)
 		w.expect(plain)
 		w.serve(w)
@@ -439,7 +440,7 @@ func TestABuildFileThatDependsOnItsMachineStaysInTheUnit(t *testing.T) {
 func TestABuildThatCannotWorkIsRefusedEarly(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("app/Dockerfile", "FROM shop-b", "b/Dockerfile", "FROM shop-a", "wide/Dockerfile", "F\x00R\x00", "bad/Dockerfile", "FROM a", "bad/.dockerignore", "a\n[z", "../other/Dockerfile", "FROM a")
-		w.ok(os.Symlink("../other", w.dir+"/link"))
+		w.OK(os.Symlink("../other", w.dir+"/link"))
 		for services, want := range map[string]string{
 			"a: {build: 'https://example.com/app.git'}":     "line 1: service a: build: the context https://example.com/app.git is no folder",
 			"a: {build: {context: app, dockerfile: Other}}": "app/Other does not exist",
@@ -460,7 +461,7 @@ func TestABuildThatCannotWorkIsRefusedEarly(t *testing.T) {
 func TestOnlyAnAdminBuilds(t *testing.T) {
 	store := memory.New()
 	defer store.Close()
-	w := &workshop{world: &world{T: t, reg: recordstore.New(store, recordstore.Config{})}}
+	w := &workshop{World: &fakecluster.World{T: t, Registry: recordstore.New(store, recordstore.Config{})}}
 	w.serve(w)
 	for _, role := range []api.Role{api.RoleRead, api.RoleOperate} {
 		request := httptest.NewRequest(http.MethodPost, "/fleet/v1/builds", strings.NewReader(`{"image": "a", "arch": "amd64"}`+"\n"))
@@ -476,12 +477,12 @@ func TestTheRecordOfABuildGoesWithItsImage(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("compose.yaml", "services: {web: {build: app}}", "app/Dockerfile", "FROM a")
 		w.expect(plain, "localhost/shop-web amd64 Dockerfile", "start shop-web.container")
-		w.ok(builds.AddSource(w.Context(), w.records, strings.Repeat("0", 64), "unused"))
+		w.OK(builds.AddSource(w.Context(), w.records, strings.Repeat("0", 64), "unused"))
 		for _, id := range []string{"m1", "m2", "m3"} {
-			w.daemons[id]()
+			w.Daemons[id]()
 		}
 		time.Sleep(25 * time.Hour)
-		w.ok(builds.Collect(w.Context(), w.records, w.keptOwnImages))
+		w.OK(builds.Collect(w.Context(), w.records, w.KeptOwnImages))
 		dir, err := w.records.Get(w.Context(), "/_coreos.com/strake/builds", kv.GetOptions{})
 		if n := len(dir.Node.Nodes); n != 1 || err != nil {
 			t.Errorf("got %d records and the error %v, want 1", n, err)

@@ -6,34 +6,19 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/clustertest"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-var (
-	wholeCommand = regexp.MustCompile(`\b(fleetctl|strake|podman|tar) [^;,]*`)
-	programsOnly = regexp.MustCompile(` --[a-z]|googleapi:`)
-)
-
-// printed returns an error as fleetctl prints it. The test fails if an importer would see a flag.
-func printed(t *testing.T, err error) string {
-	t.Helper()
-	if programsOnly.MatchString(wholeCommand.ReplaceAllString(err.Error(), "")) {
-		t.Errorf("got %q, want a text without the flags and the prefix of fleetctl", err)
-	}
-	return flagtext.Of(err)
-}
 
 // applyFiles deploys a folder with the given texts, by file name.
 func applyFiles(t *testing.T, c *api.Client, application string, files map[string]string) error {
@@ -93,7 +78,7 @@ func TestAFaultInAFileHasItsFileAndLine(t *testing.T) {
 				for _, fault := range unit.FileErrors(err) {
 					places = append(places, fmt.Sprintf("%s:%d", fault.File, fault.Line))
 				}
-				if text := printed(t, err); fmt.Sprint(places) != c.want {
+				if text := fakecluster.Printed(t, err); fmt.Sprint(places) != c.want {
 					t.Errorf("got %v in %q, want %s", places, text, c.want)
 				}
 			})

@@ -6,35 +6,29 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/unit/compose"
 )
 
 // readAndPrune is a deploy tool that states no name. It returns the warnings and the changes as lines.
-func (w *world) readAndPrune(dir fs.FS) (string, error) {
+func readAndPrune(w *fakecluster.World, dir fs.FS) (string, error) {
 	folder, err := deploy.Read(dir)
-	w.ok(err)
-	plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{Prune: true})
+	w.OK(err)
+	plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{Prune: true})
 	if err != nil {
 		return "", err
 	}
-	return w.carryOut(w.Context(), plan, nil)
+	return w.CarryOut(w.Context(), plan, nil)
 }
 
-func (w *world) wantPruned(dir fs.FS, want string) {
+func wantPruned(w *fakecluster.World, dir fs.FS, want string) {
 	w.Helper()
-	out, err := w.readAndPrune(dir)
-	w.ok(err)
-	w.want(out, want)
-}
-
-func (w *world) onDisk(name, text string) string {
-	dir := filepath.Join(w.TempDir(), name)
-	w.ok(os.CopyFS(dir, files(text)))
-	return dir
+	out, err := readAndPrune(w, dir)
+	w.OK(err)
+	w.Want(out, want)
 }
 
 func asQuadlets(application, image string, services []string) (text string) {
@@ -44,49 +38,49 @@ func asQuadlets(application, image string, services []string) (text string) {
 	return text
 }
 
-func asProject(w *world, application, image string, services ...string) fs.FS {
+func asProject(w *fakecluster.World, application, image string, services ...string) fs.FS {
 	text := "-- compose.yaml --\nname: " + application + "\nservices:\n"
 	for _, s := range services {
 		text += fmt.Sprintf("  %s: {image: %s}\n", s, image)
 	}
-	project, err := compose.Load(w.Context(), w.onDisk("checkout", text), compose.Options{})
-	w.ok(err)
+	project, err := compose.Load(w.Context(), w.OnDisk("checkout", text), compose.Options{})
+	w.OK(err)
 	return project.FS()
 }
 
 func TestAToolThatStatesNoNameKeepsOtherApplications(t *testing.T) {
 	const spared = `(warning: \S+: not pruned[^\n]*\n)*`
-	for kind, folder := range map[string]func(w *world, application, image string, services ...string) fs.FS{
+	for kind, folder := range map[string]func(w *fakecluster.World, application, image string, services ...string) fs.FS{
 		"compose": asProject,
-		"disk": func(w *world, application, image string, services ...string) fs.FS {
-			return os.DirFS(w.onDisk(application, asQuadlets(application, image, services)))
+		"disk": func(w *fakecluster.World, application, image string, services ...string) fs.FS {
+			return os.DirFS(w.OnDisk(application, asQuadlets(application, image, services)))
 		},
-		"memory": func(_ *world, application, image string, services ...string) fs.FS {
-			return files(asQuadlets(application, image, services))
+		"memory": func(_ *fakecluster.World, application, image string, services ...string) fs.FS {
+			return fakecluster.Files(asQuadlets(application, image, services))
 		},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			simulate(t, func(w *world) {
-				w.wantPruned(folder(w, "shop", "v1", "db", "web"), "start shop-db.container\nstart shop-web.container\n")
-				w.wantPruned(folder(w, "blog", "v1", "web"), spared+"start blog-web.container\n")
-				w.wantPruned(folder(w, "shop", "v2", "web"), spared+"replace shop-web.container\ndestroy shop-db.container\n")
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				wantPruned(w, folder(w, "shop", "v1", "db", "web"), "start shop-db.container\nstart shop-web.container\n")
+				wantPruned(w, folder(w, "blog", "v1", "web"), spared+"start blog-web.container\n")
+				wantPruned(w, folder(w, "shop", "v2", "web"), spared+"replace shop-web.container\ndestroy shop-db.container\n")
 
-				out, err := w.apply(folder(w, "wiki", "v1", "web"), deploy.PlanOptions{Application: "wiki", Prune: true})
-				w.ok(err)
-				w.want(out, "start wiki-web.container\n")
+				out, err := w.Apply(folder(w, "wiki", "v1", "web"), deploy.PlanOptions{Application: "wiki", Prune: true})
+				w.OK(err)
+				w.Want(out, "start wiki-web.container\n")
 			})
 		})
 		t.Run(kind+" with units that have no application", func(t *testing.T) {
-			simulate(t, func(w *world) {
+			fakecluster.Run(t, func(w *fakecluster.World) {
 				for _, name := range []string{"shop", "blog"} {
-					_, err := w.apply(folder(w, name, "v1", "db", "web"), deploy.PlanOptions{})
-					w.ok(err)
+					_, err := w.Apply(folder(w, name, "v1", "db", "web"), deploy.PlanOptions{})
+					w.OK(err)
 				}
-				starts := w.countStarts()
-				w.wantPruned(folder(w, "shop", "v1", "db", "web"), `(warning: blog-\S+: not pruned[^\n]*\n){2}`)
-				w.want(w.countStarts() == starts, "true")
-				w.wantPruned(folder(w, "shop", "v1", "web"), spared+"destroy shop-db.container\n")
-				w.wantPruned(folder(w, "blog", "v2", "db", "web"), spared+"replace blog-db.container\nreplace blog-web.container\n")
+				starts := w.CountStarts()
+				wantPruned(w, folder(w, "shop", "v1", "db", "web"), `(warning: blog-\S+: not pruned[^\n]*\n){2}`)
+				w.Want(w.CountStarts() == starts, "true")
+				wantPruned(w, folder(w, "shop", "v1", "web"), spared+"destroy shop-db.container\n")
+				wantPruned(w, folder(w, "blog", "v2", "db", "web"), spared+"replace blog-db.container\nreplace blog-web.container\n")
 			})
 		})
 	}
@@ -99,72 +93,72 @@ var embeddedShop embed.FS
 var embeddedBlog embed.FS
 
 func TestEmbeddedFoldersAreApplications(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		blog, err := fs.Sub(embeddedBlog, "testdata/embedded/blog")
-		w.ok(err)
-		w.wantPruned(embeddedShop, "start shop.service\n")
-		w.wantPruned(blog, "start blog.service\n")
-		w.wantPruned(embeddedShop, "")
-		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `map\[deploy.test/blog/blog.service:\S+ deploy.test/shop.service:\S+ <nil>`)
+		w.OK(err)
+		wantPruned(w, embeddedShop, "start shop.service\n")
+		wantPruned(w, blog, "start blog.service\n")
+		wantPruned(w, embeddedShop, "")
+		w.Want(fmt.Sprint(deploy.Applications(w.Context(), w.Client)), `map\[deploy.test/blog/blog.service:\S+ deploy.test/shop.service:\S+ <nil>`)
 	})
 }
 
 func TestAGeneratedNameIsNotUsedTwice(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.wantPruned(files(asQuadlets("x", "v1", []string{"a", "b"})), "start.*")
-		w.wantPruned(files(asQuadlets("x", "v1", []string{"b"})), "destroy x-a.container\n")
-		w.wantPruned(files(asQuadlets("x", "v1", []string{"a"})), "warning: x-b.container: not pruned.*\nstart x-a.container\n")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		wantPruned(w, fakecluster.Files(asQuadlets("x", "v1", []string{"a", "b"})), "start.*")
+		wantPruned(w, fakecluster.Files(asQuadlets("x", "v1", []string{"b"})), "destroy x-a.container\n")
+		wantPruned(w, fakecluster.Files(asQuadlets("x", "v1", []string{"a"})), "warning: x-b.container: not pruned.*\nstart x-a.container\n")
 	})
 }
 
 func TestDirectoriesWithOneNameAndNoCommonUnitAreTwoApplications(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		const spared = `(warning: \S+: not pruned[^\n]*\n)+`
 		dir := func(application string, services ...string) fs.FS {
-			return os.DirFS(w.onDisk("deploy", asQuadlets(application, "v1", services)))
+			return os.DirFS(w.OnDisk("deploy", asQuadlets(application, "v1", services)))
 		}
-		w.wantPruned(dir("shop", "db", "web"), "start.*")
-		w.wantPruned(dir("blog", "db", "web"), spared+"start blog-db.container\nstart blog-web.container\n")
-		w.wantPruned(dir("blog", "web"), spared+"destroy blog-db.container\n")
-		w.wantPruned(dir("shop", "web"), spared+"destroy shop-db.container\n")
-		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `map\[deploy:\[shop-web.container\] deploy/2:\[blog-web.container\]\] <nil>`)
+		wantPruned(w, dir("shop", "db", "web"), "start.*")
+		wantPruned(w, dir("blog", "db", "web"), spared+"start blog-db.container\nstart blog-web.container\n")
+		wantPruned(w, dir("blog", "web"), spared+"destroy blog-db.container\n")
+		wantPruned(w, dir("shop", "web"), spared+"destroy shop-db.container\n")
+		w.Want(fmt.Sprint(deploy.Applications(w.Context(), w.Client)), `map\[deploy:\[shop-web.container\] deploy/2:\[blog-web.container\]\] <nil>`)
 	})
 }
 
 func TestAStatedNameKeepsAnotherProjectThatHasNoApplication(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		for _, name := range []string{"shop", "blog"} {
-			_, err := w.apply(asProject(w, name, "v1", "db", "web"), deploy.PlanOptions{})
-			w.ok(err)
+			_, err := w.Apply(asProject(w, name, "v1", "db", "web"), deploy.PlanOptions{})
+			w.OK(err)
 		}
-		w.folderName = "blog"
-		out, err := w.apply(asProject(w, "blog", "v1", "web"), deploy.PlanOptions{Application: "blog", Prune: true})
-		w.ok(err)
-		w.want(out, `(warning: shop-\S+: not pruned[^\n]*\n){2}destroy blog-db.container\n`)
+		w.FolderName = "blog"
+		out, err := w.Apply(asProject(w, "blog", "v1", "web"), deploy.PlanOptions{Application: "blog", Prune: true})
+		w.OK(err)
+		w.Want(out, `(warning: shop-\S+: not pruned[^\n]*\n){2}destroy blog-db.container\n`)
 	})
 }
 
 func TestPruneKeepsToItsApplication(t *testing.T) {
-	simulate(t, func(w *world) {
-		_, err := w.apply(asProject(w, "shop-staging", "v1", "web"), deploy.PlanOptions{})
-		w.ok(err)
-		w.deploy(asQuadlets("shop", "v1", []string{"tool"}))
-		w.folderName = "blog"
-		w.deploy(asQuadlets("blog", "v1", []string{"web"}))
-		w.folderName = "shop"
-		w.deploy(asQuadlets("shop", "v1", []string{"db", "web"}))
-		out, err := w.apply(files(asQuadlets("shop", "v1", []string{"web"})), deploy.PlanOptions{Prune: true})
-		w.ok(err)
-		w.want(out, `(warning: shop-(staging-web|tool).container: not pruned, because it belongs to no application[^\n]*\n){2}destroy shop-db.container\n`)
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		_, err := w.Apply(asProject(w, "shop-staging", "v1", "web"), deploy.PlanOptions{})
+		w.OK(err)
+		w.Deploy(asQuadlets("shop", "v1", []string{"tool"}))
+		w.FolderName = "blog"
+		w.Deploy(asQuadlets("blog", "v1", []string{"web"}))
+		w.FolderName = "shop"
+		w.Deploy(asQuadlets("shop", "v1", []string{"db", "web"}))
+		out, err := w.Apply(fakecluster.Files(asQuadlets("shop", "v1", []string{"web"})), deploy.PlanOptions{Prune: true})
+		w.OK(err)
+		w.Want(out, `(warning: shop-(staging-web|tool).container: not pruned, because it belongs to no application[^\n]*\n){2}destroy shop-db.container\n`)
 	})
 }
 
 func TestASparedUnitGetsNoSecondWriter(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		const database = ".container --\n[Container]\nImage=db\nVolume=rows:/rows"
-		w.wantPruned(files("-- db"+database), "start db.container\n")
-		_, err := w.readAndPrune(files("-- pg" + database))
-		w.want(err, "pg.container: line 3: rows has the data .* db.container still writes it: if it is obsolete, destroy db.container first.*")
+		wantPruned(w, fakecluster.Files("-- db"+database), "start db.container\n")
+		_, err := readAndPrune(w, fakecluster.Files("-- pg"+database))
+		w.Want(err, "pg.container: line 3: rows has the data .* db.container still writes it: if it is obsolete, destroy db.container first.*")
 	})
 }
 
@@ -172,37 +166,37 @@ func TestAPlanRefusesToSkipAComposeFileThatRuns(t *testing.T) {
 	const side = "-- side.service --\n[Service]\nExecStart=/bin/side\n"
 	for _, application := range []string{"shop", ""} {
 		for _, file := range []string{"-- compose.yaml --", "-- .env --\nexport COMPOSE_FILE='stack.yml'"} {
-			simulate(t, func(w *world) {
-				_, err := w.apply(asProject(w, "shop", "v1", "web"), deploy.PlanOptions{Application: application})
-				w.ok(err)
-				dir := w.onDisk("shop", side+file)
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				_, err := w.Apply(asProject(w, "shop", "v1", "web"), deploy.PlanOptions{Application: application})
+				w.OK(err)
+				dir := w.OnDisk("shop", side+file)
 				folder, err := deploy.ReadDir(dir)
-				w.ok(err)
-				_, errStated := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{Prune: true})
-				_, errInferred := w.readAndPrune(os.DirFS(dir))
+				w.OK(err)
+				_, errStated := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{Prune: true})
+				_, errInferred := readAndPrune(w, os.DirFS(dir))
 				if !errors.Is(errStated, deploy.ErrSkippedCompose) || !errors.Is(errInferred, deploy.ErrSkippedCompose) {
 					w.Errorf("%q in %q: got %v and %v, want ErrSkippedCompose", file, application, errStated, errInferred)
 				}
-				renamed := w.onDisk("shop-v2", side+"-- compose.yaml --\nname: 'shop' # a comment")
-				if _, err := w.readAndPrune(os.DirFS(renamed)); !errors.Is(err, deploy.ErrSkippedCompose) {
+				renamed := w.OnDisk("shop-v2", side+"-- compose.yaml --\nname: 'shop' # a comment")
+				if _, err := readAndPrune(w, os.DirFS(renamed)); !errors.Is(err, deploy.ErrSkippedCompose) {
 					w.Errorf("in %q: got %v for a renamed checkout, want ErrSkippedCompose", application, err)
 				}
-				w.wantPruned(os.DirFS(w.onDisk("blog", side+file)), `warning: \S+: skipped, because.*\nstart side.service\n`)
+				wantPruned(w, os.DirFS(w.OnDisk("blog", side+file)), `warning: \S+: skipped, because.*\nstart side.service\n`)
 			})
 		}
 	}
 }
 
 func TestAFolderPrunesAWholeApplicationOnlyWithItsName(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.folderName = "blog"
-		w.deploy("-- wordpress.service --\n[Service]\nExecStart=/bin/php")
-		ghost := files("-- ghost.service --\n[Service]\nExecStart=/bin/node")
-		_, err := w.apply(ghost, deploy.PlanOptions{Prune: true})
-		w.want(err, "the folder shares no unit with the application blog.*add --name blog.*")
-		out, err := w.apply(ghost, deploy.PlanOptions{Prune: true, Application: "blog"})
-		w.ok(err)
-		w.want(out, "start ghost.service\ndestroy wordpress.service\n")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.FolderName = "blog"
+		w.Deploy("-- wordpress.service --\n[Service]\nExecStart=/bin/php")
+		ghost := fakecluster.Files("-- ghost.service --\n[Service]\nExecStart=/bin/node")
+		_, err := w.Apply(ghost, deploy.PlanOptions{Prune: true})
+		w.Want(err, "the folder shares no unit with the application blog.*add --name blog.*")
+		out, err := w.Apply(ghost, deploy.PlanOptions{Prune: true, Application: "blog"})
+		w.OK(err)
+		w.Want(out, "start ghost.service\ndestroy wordpress.service\n")
 	})
 }
 
@@ -212,16 +206,16 @@ func TestARenamedUnitIsToldOfItsDataWithAndWithoutPrune(t *testing.T) {
 	for _, application := range []string{"notes", ""} {
 		for _, prune := range []bool{false, true} {
 			t.Run(fmt.Sprintf("name=%s,prune=%v", application, prune), func(t *testing.T) {
-				simulate(t, func(w *world) {
-					w.folderName = "notes"
+				fakecluster.Run(t, func(w *fakecluster.World) {
+					w.FolderName = "notes"
 					apply := func(name string) string {
-						dir := os.DirFS(w.onDisk("notes", fmt.Sprintf(folder, name)))
-						out, err := w.apply(dir, deploy.PlanOptions{Application: application, Prune: prune, StartEmpty: true})
-						w.ok(err)
+						dir := os.DirFS(w.OnDisk("notes", fmt.Sprintf(folder, name)))
+						out, err := w.Apply(dir, deploy.PlanOptions{Application: application, Prune: prune, StartEmpty: true})
+						w.OK(err)
 						return out
 					}
 					apply("notes")
-					w.want(apply("wiki"), `.*wiki.container: line 4: ./data starts with only .* add Data=./data:notes.container/data to .*`)
+					w.Want(apply("wiki"), `.*wiki.container: line 4: ./data starts with only .* add Data=./data:notes.container/data to .*`)
 				})
 			})
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -32,19 +33,19 @@ secrets: {password: {external: true}}
 `
 
 func TestAFleetInMemoryRunsUnitsAndComposeProjects(t *testing.T) {
-	withFleet(t, func(w *world, runner *unitmemory.Runner) {
-		w.ok(w.client.SetSecret(w.Context(), "password", []byte("x")))
+	withFleet(t, func(w *fakecluster.World, runner *unitmemory.Runner) {
+		w.OK(w.Client.SetSecret(w.Context(), "password", []byte("x")))
 
 		applyShop := func(version int) error {
 			dir := w.TempDir()
-			w.ok(os.CopyFS(dir, files(fmt.Sprintf(shopOfVersion, version))))
+			w.OK(os.CopyFS(dir, fakecluster.Files(fmt.Sprintf(shopOfVersion, version))))
 			project, err := compose.Load(w.Context(), dir, compose.Options{})
-			w.ok(err)
-			_, err = w.apply(project.FS(), deploy.PlanOptions{})
+			w.OK(err)
+			_, err = w.Apply(project.FS(), deploy.PlanOptions{})
 			return err
 		}
-		w.ok(applyShop(1))
-		w.deploy(`-- cache.container --
+		w.OK(applyShop(1))
+		w.Deploy(`-- cache.container --
 [Container]
 Image=cache
 Volume=/srv/cache:/cache
@@ -58,11 +59,11 @@ ExecStart=/plain
 [X-Fleet]
 Secrets=password`)
 		const all = `\[cache.container plain.service shop-db.container shop-web.container\]`
-		w.want(runner.Running(), all)
+		w.Want(runner.Running(), all)
 
 		runner.FailIf(func(u unit.Unit) bool { return u.File.Value("Container", "Image") == "example.com/web:2" })
-		w.want(applyShop(2), "(?s).*shop-web.container.*exit-code.*")
+		w.Want(applyShop(2), "(?s).*shop-web.container.*exit-code.*")
 		time.Sleep(time.Minute)
-		w.want(runner.Running(), all) // after the rollback
+		w.Want(runner.Running(), all) // after the rollback
 	})
 }

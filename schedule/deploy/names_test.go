@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -40,15 +41,15 @@ twin.pod                -
 plain@1.service         -
 a\x2db.container        -`
 
-func storeNamedUnits(t *testing.T) *world {
+func storeNamedUnits(t *testing.T) *fakecluster.World {
 	store := memory.New()
 	t.Cleanup(func() { store.Close() })
-	w := &world{T: t}
+	w := &fakecluster.World{T: t}
 	server, err := api.NewServer(api.ServerConfig{Registry: registry.New(store, registry.Config{})})
-	w.ok(err)
-	w.client, err = server.Client(api.ClientConfig{})
-	w.ok(err)
-	t.Cleanup(w.client.Close)
+	w.OK(err)
+	w.Client, err = server.Client(api.ClientConfig{})
+	w.OK(err)
+	t.Cleanup(w.Client.Close)
 	texts := map[string]string{
 		".container": "[Container]\nImage=app\n",
 		".service":   "[Service]\nExecStart=/bin/true\n",
@@ -62,16 +63,16 @@ func storeNamedUnits(t *testing.T) *world {
 			text += fmt.Sprintf("[X-Compose]\nProject=%s\nService=%s\n", words[1], words[2])
 		}
 		f, err := unit.Parse([]byte(text))
-		w.ok(err)
+		w.OK(err)
 		u := api.NewUnit(words[0], f, record.Inactive)
 		u.OwnApplication = record.ApplicationName(strings.TrimSuffix(words[1], "-"))
-		w.ok(w.client.PutUnit(t.Context(), u))
+		w.OK(w.Client.PutUnit(t.Context(), u))
 	}
 	return w
 }
 
 // resolverAt takes "", "in PROJECT" for a directory, "in broken" for one that has a mistake, or "-p APPLICATION".
-func (w *world) resolverAt(place string) *deploy.Resolver {
+func resolverAt(w *fakecluster.World, place string) *deploy.Resolver {
 	var o deploy.ResolverOptions
 	switch how, name, _ := strings.Cut(place, " "); {
 	case how == "-p":
@@ -81,7 +82,7 @@ func (w *world) resolverAt(place string) *deploy.Resolver {
 	default:
 		o.Project = func(context.Context) (string, error) { return name, nil }
 	}
-	return deploy.NewResolver(w.client, o)
+	return deploy.NewResolver(w.Client, o)
 }
 
 // describeSelection leaves out the type of containers.
@@ -163,7 +164,7 @@ func TestWhatANameMeans(t *testing.T) {
 		{name: "nothing-like-it", read: "skip: "},
 		{name: "", read: "skip: "},
 	} {
-		r := w.resolverAt(c.place)
+		r := resolverAt(w, c.place)
 		for use, test := range map[string]struct {
 			resolve func(context.Context, string) (deploy.Selection, error)
 			want    string
@@ -195,8 +196,8 @@ func TestASelectionHasLaterUnits(t *testing.T) {
 		"cache":              "",
 		"prod-*l*":           "prod-mail.container prod-nightly.timer",
 	} {
-		s, err := w.resolverAt("").Resolve(t.Context(), name)
-		w.ok(err)
+		s, err := resolverAt(w, "").Resolve(t.Context(), name)
+		w.OK(err)
 		var got []string
 		for _, u := range later {
 			if s.Has(u) {
@@ -212,7 +213,7 @@ func TestASelectionHasLaterUnits(t *testing.T) {
 func TestScaleSendsAComposeServiceToItsFile(t *testing.T) {
 	w := storeNamedUnits(t)
 	for _, name := range []string{"prod-web", "prod-web.container", "prod-web@2", "web"} {
-		_, err := deploy.Instances(t.Context(), w.client, name)
+		_, err := deploy.Instances(t.Context(), w.Client, name)
 		if !errors.Is(err, deploy.ErrComposeReplicas) || !strings.Contains(err.Error(), "deploy.replicas of the service web") {
 			t.Errorf("%s: got %v, want the advice to set deploy.replicas", name, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 )
 
@@ -20,15 +21,15 @@ secrets: {key: {file: key.txt}}
 -- key.txt --
 %[1]d`, version, replicas)
 	}
-	simulateSites(t, func(w *world) {
-		w.ok(w.applyProject("shop", project(16, 2), deploy.PlanOptions{}))
+	simulateSites(t, func(w *fakecluster.World) {
+		w.OK(applyProject(w, "shop", project(16, 2), deploy.PlanOptions{}))
 		for _, name := range []string{"shop-web.container", "shop-web@2.container"} {
-			w.ok(w.client.SetDesiredState(w.Context(), name, record.Loaded))
+			w.OK(w.Client.SetDesiredState(w.Context(), name, record.Loaded))
 		}
 		planFor := func(only string) (*deploy.Plan, error) {
-			folder := w.readProject("shop", project(17, 1))
+			folder := readProject(w, "shop", project(17, 1))
 			folder.Only = []string{only}
-			return deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{StartEmpty: true})
+			return deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{StartEmpty: true})
 		}
 		planned := func(only string) string {
 			plan, err := planFor(only)
@@ -37,24 +38,24 @@ secrets: {key: {file: key.txt}}
 			}
 			return fmt.Sprint(plan.Secrets, plan.Changes)
 		}
-		w.want(planned("db"), `\[\] \[replace shop-db.container\]`)
-		w.want(planned("web"), `\[store the changed secret .*\] \[start shop-web.container replace shop-db.container destroy shop-web@2.container\]`)
-		w.want(planned("report"), `\[\] \[load shop-report.container\]`)
-		w.want(planned("dbb"), `the folder has no service "dbb"; it has db, report, web`)
+		w.Want(planned("db"), `\[\] \[replace shop-db.container\]`)
+		w.Want(planned("web"), `\[store the changed secret .*\] \[start shop-web.container replace shop-db.container destroy shop-web@2.container\]`)
+		w.Want(planned("report"), `\[\] \[load shop-report.container\]`)
+		w.Want(planned("dbb"), `the folder has no service "dbb"; it has db, report, web`)
 
 		plan, err := planFor("db")
-		w.ok(err)
-		w.ok(plan.Apply(w.limited(), w.client, deploy.WaitOptions{}))
-		w.want(w.where("shop-web.container")+w.where("shop-web@2.container"), "")
-		w.want(w.storedText("shop-db.container"), ".*db:17.*")
-		w.ok(w.applyProject("shop", project(17, 1), deploy.PlanOptions{}))
-		w.want(w.where("shop-web.container"), "m.")
-		w.want(w.startsOf("shop-db.container"), "2")
-		w.want(w.releasesOf("shop"), "apply succeeded, apply succeeded, apply succeeded")
+		w.OK(err)
+		w.OK(plan.Apply(w.Limited(), w.Client, deploy.WaitOptions{}))
+		w.Want(w.Where("shop-web.container")+w.Where("shop-web@2.container"), "")
+		w.Want(w.StoredText("shop-db.container"), ".*db:17.*")
+		w.OK(applyProject(w, "shop", project(17, 1), deploy.PlanOptions{}))
+		w.Want(w.Where("shop-web.container"), "m.")
+		w.Want(w.StartsOf("shop-db.container"), "2")
+		w.Want(releasesOf(w, "shop"), "apply succeeded, apply succeeded, apply succeeded")
 
-		back, err := deploy.NewRollbackPlan(w.Context(), w.client, "shop", deploy.RollbackOptions{To: 1})
-		w.ok(err)
-		w.want(back.Warnings, ".*shop-db.container goes back from the volume shop_rows17 to shop_rows16, which LACKS ALL WRITES.*")
-		w.want(errors.Is(back.Apply(w.limited(), w.client, deploy.WaitOptions{}), record.ErrDowngrade), "true")
+		back, err := deploy.NewRollbackPlan(w.Context(), w.Client, "shop", deploy.RollbackOptions{To: 1})
+		w.OK(err)
+		w.Want(back.Warnings, ".*shop-db.container goes back from the volume shop_rows17 to shop_rows16, which LACKS ALL WRITES.*")
+		w.Want(errors.Is(back.Apply(w.Limited(), w.Client, deploy.WaitOptions{}), record.ErrDowngrade), "true")
 	})
 }

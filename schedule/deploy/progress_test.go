@@ -14,17 +14,18 @@ import (
 	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
 // follow applies a project. It returns the stages of each unit, and the result as lines such as "shop-db.container unchanged working".
-func (w *world) follow(services string) (stages map[string][]deploy.Stage, result string, _ error) {
+func follow(w *fakecluster.World, services string) (stages map[string][]deploy.Stage, result string, _ error) {
 	w.Helper()
-	plan, err := deploy.NewPlan(w.Context(), w.client, w.project(services), deploy.PlanOptions{})
-	w.ok(err)
+	plan, err := deploy.NewPlan(w.Context(), w.Client, w.Project(services), deploy.PlanOptions{})
+	w.OK(err)
 	stages = map[string][]deploy.Stage{}
-	err = plan.Apply(w.Context(), w.client, deploy.WaitOptions{Report: func(e deploy.Event) {
+	err = plan.Apply(w.Context(), w.Client, deploy.WaitOptions{Report: func(e deploy.Event) {
 		for _, p := range e.Progress {
 			stages[p.Unit] = slices.Compact(append(stages[p.Unit], p.Stage))
 		}
@@ -36,14 +37,14 @@ func (w *world) follow(services string) (stages map[string][]deploy.Stage, resul
 }
 
 // watchFindings collects the findings every 50 ms. The function ends that, and returns the texts.
-func (w *world) watchFindings() (stop func() (problems, work string)) {
+func watchFindings(w *fakecluster.World) (stop func() (problems, work string)) {
 	var problems, work []string
 	ctx, cancel := context.WithCancel(w.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
-			o, _ := w.reg.Overview(w.Context())
+			o, _ := w.Registry.Overview(w.Context())
 			for _, n := range o.Findings() {
 				if n.Problem {
 					problems = distinct.Append(problems, n.Message())
@@ -66,48 +67,48 @@ const warmingShop = `
 `
 
 func TestApplyReportsTheStagesOfEachUnit(t *testing.T) {
-	simulate(t, func(w *world) {
-		stages, result, err := w.follow(warmingShop)
-		w.ok(err)
-		w.want(stages["shop-app.container"], `\[on trial started\]`)
-		w.want(result, "shop-app.container started working\nshop-db.container started working\n")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		stages, result, err := follow(w, warmingShop)
+		w.OK(err)
+		w.Want(stages["shop-app.container"], `\[on trial started\]`)
+		w.Want(result, "shop-app.container started working\nshop-db.container started working\n")
 
-		stages, result, err = w.follow(strings.Replace(warmingShop, "app:1", "app:2", 1))
-		w.ok(err)
-		w.want(stages["shop-app.container"], `\[pending on trial new version\]`)
-		w.want(result, "shop-app.container new version working\nshop-db.container unchanged working\n")
+		stages, result, err = follow(w, strings.Replace(warmingShop, "app:1", "app:2", 1))
+		w.OK(err)
+		w.Want(stages["shop-app.container"], `\[pending on trial new version\]`)
+		w.Want(result, "shop-app.container new version working\nshop-db.container unchanged working\n")
 	})
 }
 
 func TestAFailedApplyEndsAfterItsRollback(t *testing.T) {
 	broken := strings.Replace(warmingShop, "app:1", "app:bad", 1)
-	simulate(t, func(w *world) {
-		w.want(w.up(warmingShop), "<nil>")
-		stop := w.watchFindings()
-		_, result, err := w.follow(broken)
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.Want(w.Up(warmingShop), "<nil>")
+		stop := watchFindings(w)
+		_, result, err := follow(w, broken)
 		problems, work := stop()
-		w.want(err, "rollout of shop-app.container failed: .*")
-		w.want(result, "shop-app.container previous version working\nshop-db.container unchanged working\n")
-		w.wantServices("app working 3")
-		w.want(problems, "")
-		w.want(work, ".*shop-app.container: its rollout is running.*shop-app.container: its rollback is running.*")
+		w.Want(err, "rollout of shop-app.container failed: .*")
+		w.Want(result, "shop-app.container previous version working\nshop-db.container unchanged working\n")
+		w.WantServices("app working 3")
+		w.Want(problems, "")
+		w.Want(work, ".*shop-app.container: its rollout is running.*shop-app.container: its rollback is running.*")
 	})
-	simulate(t, func(w *world) {
-		w.want(w.up(warmingShop), "<nil>")
-		machine := w.where("shop-app.container")
-		w.mu.Lock()
-		w.onStart = func(*modelUnit) { w.broken[machine] = true }
-		w.mu.Unlock()
-		_, result, err := w.follow(broken)
-		w.want(err, "rollout of shop-app.container failed: .*")
-		w.want(result, "shop-app.container previous version failing\n.*")
-		problems, _ := w.watchFindingsFor(time.Second)
-		w.want(problems, "shop-app.container: failed on .*")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.Want(w.Up(warmingShop), "<nil>")
+		machine := w.Where("shop-app.container")
+		w.Mu.Lock()
+		w.OnStart = func(*fakecluster.ModelUnit) { w.Broken[machine] = true }
+		w.Mu.Unlock()
+		_, result, err := follow(w, broken)
+		w.Want(err, "rollout of shop-app.container failed: .*")
+		w.Want(result, "shop-app.container previous version failing\n.*")
+		problems, _ := watchFindingsFor(w, time.Second)
+		w.Want(problems, "shop-app.container: failed on .*")
 	})
 }
 
-func (w *world) watchFindingsFor(d time.Duration) (problems, work string) {
-	stop := w.watchFindings()
+func watchFindingsFor(w *fakecluster.World, d time.Duration) (problems, work string) {
+	stop := watchFindings(w)
 	time.Sleep(d)
 	return stop()
 }
@@ -116,24 +117,24 @@ func TestPlannedWorkIsNoProblem(t *testing.T) {
 	const services = `
   db: {image: db:1, healthcheck: {test: ok}, labels: [model.Check=1, model.WarmUp=8s, model.StopTime=2s]}
   app: {image: app:1, restart: always, depends_on: {db: {condition: service_healthy, restart: true}}}`
-	simulate(t, func(w *world) {
-		w.want(w.up(services), "<nil>")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.Want(w.Up(services), "<nil>")
 		for want, work := range map[string]func(){
 			"shop-app.container: the rollout of shop-db.container": func() {
-				w.want(w.up(strings.Replace(services, "db:1", "db:2", 1)), "<nil>")
+				w.Want(w.Up(strings.Replace(services, "db:1", "db:2", 1)), "<nil>")
 			},
-			"shop-db.container: its restart": func() { w.ok(w.client.Restart(w.Context(), []string{"shop-db.container"}, nil)) },
+			"shop-db.container: its restart": func() { w.OK(w.Client.Restart(w.Context(), []string{"shop-db.container"}, nil)) },
 			"shop-db.container: its drain": func() {
-				machine := w.where("shop-db.container")
-				w.ok(w.client.Drain(w.Context(), machine))
-				w.ok(w.client.Undrain(w.Context(), machine))
+				machine := w.Where("shop-db.container")
+				w.OK(w.Client.Drain(w.Context(), machine))
+				w.OK(w.Client.Undrain(w.Context(), machine))
 			},
 		} {
-			stop := w.watchFindings()
+			stop := watchFindings(w)
 			work()
 			problems, running := stop()
-			w.want(problems, "")
-			w.want(running, ".*"+want+" is running.*")
+			w.Want(problems, "")
+			w.Want(running, ".*"+want+" is running.*")
 		}
 	})
 }
@@ -141,24 +142,24 @@ func TestPlannedWorkIsNoProblem(t *testing.T) {
 func TestAStuckRolloutIsAProblem(t *testing.T) {
 	const web = "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nMachineID=m1\n[X-Model]\n"
 	for name, isEngineGone := range map[string]bool{"a stop does not end": false, "no engine takes the next step": true} {
-		simulate(t, func(w *world) {
+		fakecluster.Run(t, func(w *fakecluster.World) {
 			w.Log(name)
-			w.deploy(web + "StopTime=1h")
-			f, err := unit.Parse(files(web + "Fault=exit")["web.service"].Data)
-			w.ok(err)
-			w.ok(w.reg.RollOut(w.Context(), "web.service", f))
+			w.Deploy(web + "StopTime=1h")
+			f, err := unit.Parse(fakecluster.Files(web + "Fault=exit")["web.service"].Data)
+			w.OK(err)
+			w.OK(w.Registry.RollOut(w.Context(), "web.service", f))
 			time.Sleep(time.Second)
-			for id := range w.daemons {
-				w.startDaemon(id, !isEngineGone)
+			for id := range w.Daemons {
+				w.StartDaemon(id, !isEngineGone)
 			}
 			time.Sleep(time.Minute)
-			problems, work := w.watchFindingsFor(time.Second)
-			w.want(problems, "")
-			w.want(work, "web.service: its rollout is running.*")
+			problems, work := watchFindingsFor(w, time.Second)
+			w.Want(problems, "")
+			w.Want(work, "web.service: its rollout is running.*")
 			time.Sleep(5 * time.Minute)
-			problems, work = w.watchFindingsFor(time.Second)
-			w.want(problems, "web.service: .*")
-			w.want(work, "")
+			problems, work = watchFindingsFor(w, time.Second)
+			w.Want(problems, "web.service: .*")
+			w.Want(work, "")
 		})
 	}
 }
@@ -167,37 +168,37 @@ func TestAServiceStopsWhileTheOneThatItAwaitsStarts(t *testing.T) {
 	const services = `
   app: {image: app:1, labels: [model.StopTime=20s]}
   web: {image: web:1, depends_on: [app]}`
-	simulate(t, func(w *world) {
-		w.want(w.up(services), "<nil>")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.Want(w.Up(services), "<nil>")
 		var order []string
-		w.mu.Lock()
-		w.onStart = func(u *modelUnit) { order = append(order, u.Name) }
-		w.mu.Unlock()
+		w.Mu.Lock()
+		w.OnStart = func(u *fakecluster.ModelUnit) { order = append(order, u.Name) }
+		w.Mu.Unlock()
 		updated := make(chan string)
-		go func() { updated <- w.up(strings.ReplaceAll(services, ":1", ":2")) }()
+		go func() { updated <- w.Up(strings.ReplaceAll(services, ":1", ":2")) }()
 		time.Sleep(19 * time.Second)
-		w.wantServices("web working 1")
+		w.WantServices("web working 1")
 		overlaps := false
 		for range 500 {
 			time.Sleep(10 * time.Millisecond)
-			s, err := w.client.Status(w.Context())
-			w.ok(err)
+			s, err := w.Client.Status(w.Context())
+			w.OK(err)
 			app, web := s.Units["shop-app.container"].Verdict, s.Units["shop-web.container"].Verdict
 			overlaps = overlaps || !web.OK && !app.OK && app.Cause != record.CauseFirstCheck
 		}
-		w.want(<-updated, "<nil>")
-		w.want(overlaps, "true")
-		w.want(order, `\[shop-app.container shop-web.container\]`)
+		w.Want(<-updated, "<nil>")
+		w.Want(overlaps, "true")
+		w.Want(order, `\[shop-app.container shop-web.container\]`)
 	})
 }
 
 func TestAServedUnitWorksAsSoonAsItListens(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.enableServices(nil)
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.EnableServices(nil)
 		var listens atomic.Bool
 		var calls atomic.Int32
-		configure := w.configure
-		w.configure = func(cfg *agent.Config) {
+		configure := w.Configure
+		w.Configure = func(cfg *agent.Config) {
 			configure(cfg)
 			connect := cfg.Host.Dial
 			cfg.Host.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -210,49 +211,49 @@ func TestAServedUnitWorksAsSoonAsItListens(t *testing.T) {
 				return connect(ctx, network, address)
 			}
 		}
-		w.powerOn("m1")
-		f, err := unit.Parse(files(servedWeb(1, "Ports=8080\nMachineID=m1"))["web@1.service"].Data)
-		w.ok(err)
-		w.ok(w.reg.CreateUnit(w.Context(), "web@1.service", f, record.Launched))
+		w.PowerOn("m1")
+		f, err := unit.Parse(fakecluster.Files(fakecluster.ServedWeb(1, "Ports=8080\nMachineID=m1"))["web@1.service"].Data)
+		w.OK(err)
+		w.OK(w.Registry.CreateUnit(w.Context(), "web@1.service", f, record.Launched))
 		time.Sleep(7321 * time.Millisecond)
 		listens.Store(true)
 		time.Sleep(30 * time.Millisecond)
-		s, err := w.client.Status(w.Context())
-		w.ok(err)
-		w.want(s.Units["web@1.service"].Verdict.Kind, "working")
+		s, err := w.Client.Status(w.Context())
+		w.OK(err)
+		w.Want(s.Units["web@1.service"].Verdict.Kind, "working")
 	})
 }
 
 func TestARolloutOfASiteSaysThatRequestsAreHeld(t *testing.T) {
 	const site = "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nMachineID=m1\nHost=shop.example\nPorts="
-	simulate(t, func(w *world) {
-		w.enableServices(nil)
-		w.deploy(site + "8080")
-		f, err := unit.Parse(files(site + "8081")["web.service"].Data)
-		w.ok(err)
-		w.ok(w.reg.RollOut(w.Context(), "web.service", f))
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.EnableServices(nil)
+		w.Deploy(site + "8080")
+		f, err := unit.Parse(fakecluster.Files(site + "8081")["web.service"].Data)
+		w.OK(err)
+		w.OK(w.Registry.RollOut(w.Context(), "web.service", f))
 		time.Sleep(2 * time.Second)
-		u, err := w.reg.Unit(w.Context(), "web.service")
-		w.ok(err)
-		w.want(u.Rollout.Message, "the proxy holds its requests until it works again, each for up to 60 s, because no other machine .*")
+		u, err := w.Registry.Unit(w.Context(), "web.service")
+		w.OK(err)
+		w.Want(u.Rollout.Message, "the proxy holds its requests until it works again, each for up to 60 s, because no other machine .*")
 	})
 }
 
 func TestAPlanListsItsSitesIfTheClusterHasHTTPS(t *testing.T) {
 	const site = "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nPorts=8080\n" +
 		"Host=shop.example *.shop.example www.example->shop.example a.example/api"
-	simulate(t, func(w *world) {
-		w.enableServices(nil)
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.EnableServices(nil)
 		sites := func() []string {
-			folder, err := deploy.Read(files(site))
-			w.ok(err)
-			plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
-			w.ok(err)
+			folder, err := deploy.Read(fakecluster.Files(site))
+			w.OK(err)
+			plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{})
+			w.OK(err)
 			return plan.Sites()
 		}
-		w.want(sites(), `\[\]`)
-		w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
-		w.want(sites(), `\[https://a.example/api https://shop.example\]`)
+		w.Want(sites(), `\[\]`)
+		w.Deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
+		w.Want(sites(), `\[https://a.example/api https://shop.example\]`)
 	})
 }
 
@@ -261,15 +262,15 @@ func TestARefusedRolloutAdvisesToWaitOnlyForItsOwnData(t *testing.T) {
 		return fmt.Sprintf("-- %s.container --\n[Container]\nImage=db\nVolume=%[1]s:/data\n[X-Fleet]\nMachineMetadata=hostname=%s\n", name, machine)
 	}
 	for down, want := range map[string]string{"m1": "apply again when the data is back", "m2": `"volume forget" gives it up`} {
-		simulate(t, func(w *world) {
-			w.deploy(file("db", "m1") + file("other", "m2"))
-			w.powerOff(down)
-			defer w.powerOn(down)
-			time.Sleep(3 * ttl)
-			f, err := unit.Parse(files(file("db", "m3") + "MachineID=m3")["db.container"].Data)
-			w.ok(err)
-			w.ok(w.reg.RollOut(w.Context(), "db.container", f))
-			w.want(deploy.WaitForRollouts(w.limited(), w.client, []string{"db.container"}, deploy.WaitOptions{}), ".*"+want)
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			w.Deploy(file("db", "m1") + file("other", "m2"))
+			w.PowerOff(down)
+			defer w.PowerOn(down)
+			time.Sleep(3 * fakecluster.TTL)
+			f, err := unit.Parse(fakecluster.Files(file("db", "m3") + "MachineID=m3")["db.container"].Data)
+			w.OK(err)
+			w.OK(w.Registry.RollOut(w.Context(), "db.container", f))
+			w.Want(deploy.WaitForRollouts(w.Limited(), w.Client, []string{"db.container"}, deploy.WaitOptions{}), ".*"+want)
 		})
 	}
 }

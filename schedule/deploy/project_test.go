@@ -7,76 +7,36 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/deploy/appdir"
-	"github.com/strakeproject/strake/unit/compose"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 )
-
-// planProject reads a new checkout of the project shop. A word with "--" is a flag, and the others are the shell.
-func (w *world) planProject(text, commandLine string) (*deploy.Plan, error) {
-	w.Helper()
-	read, plan := appdir.Options{Invocation: &compose.Invocation{}}, deploy.PlanOptions{}
-	for word := range strings.FieldsSeq(commandLine) {
-		switch flag, value, _ := strings.Cut(word, "="); flag {
-		case "--name":
-			read.Name, plan.Application = value, value
-		case "--env":
-			read.Invocation.Env = append(read.Invocation.Env, value)
-		case "--compose":
-			read.Compose = new(true)
-		case "--take-over":
-			plan.TakeOver = true
-		default:
-			read.Invocation.Shell = append(read.Invocation.Shell, word)
-		}
-	}
-	dir, err := appdir.Read(w.Context(), w.onDisk("shop", "-- compose.yaml --\n"+text+"\n"), read)
-	w.ok(err)
-	return deploy.NewPlan(w.Context(), w.client, dir.Folder, plan)
-}
-
-// wantProject applies a project. want is its secrets and changes, or a part of its error.
-func (w *world) wantProject(text, commandLine, want string) {
-	w.Helper()
-	plan, err := w.planProject(text, commandLine)
-	if err != nil {
-		if !strings.Contains(printed(w.T, err), want) || strings.HasPrefix(want, "[") {
-			w.Fatalf("with %q, got the error %q, want %q", commandLine, err, want)
-		}
-		return
-	}
-	if got := fmt.Sprint(plan.Secrets, plan.Changes); got != want {
-		w.Fatalf("with %q, got %s, want %s", commandLine, got, want)
-	}
-	w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
-}
 
 func TestReplicasComeAndGoWithoutPrune(t *testing.T) {
 	const text = "services: {db: {image: db}, web: {image: web, volumes: [/cache], depends_on: [db], deploy: {replicas: $N}}}"
-	simulate(t, func(w *world) {
-		w.wantProject(text, "N=1", "[] [start shop-db.container start shop-web.container]")
-		w.wantProject(text, "N=3", "[] [start shop-web@2.container start shop-web@3.container]")
-		if web, db := w.where("shop-web@3.container"), w.where("shop-db.container"); web != db {
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.WantProject(text, "N=1", "[] [start shop-db.container start shop-web.container]")
+		w.WantProject(text, "N=3", "[] [start shop-web@2.container start shop-web@3.container]")
+		if web, db := w.Where("shop-web@3.container"), w.Where("shop-db.container"); web != db {
 			w.Errorf("the replica is on %s, and its network on %s", web, db)
 		}
-		w.wantProject(text, "N=1", "[] [destroy shop-web@2.container destroy shop-web@3.container]")
-		w.wantProject(text, "N=0", "[] [destroy shop-web.container]")
+		w.WantProject(text, "N=1", "[] [destroy shop-web@2.container destroy shop-web@3.container]")
+		w.WantProject(text, "N=0", "[] [destroy shop-web.container]")
 	})
 }
 
 func TestTheShellKeepsTheNameOfARunningProject(t *testing.T) {
 	const text = "name: ${X:-shop}\nservices: {db: {image: db}}"
-	simulate(t, func(w *world) {
-		w.wantProject(text, "X=first", "[] [start first-db.container]")
-		w.wantProject(text, "COMPOSE_PROJECT_NAME=first", "[] []")
-		w.wantProject(text, "--name=first", "[] []")
-		w.wantProject(text, "", "the project runs as first, but with the variables of this shell its name is shop")
-		w.wantProject(text, "X=second", "add --name first to continue it, or --name second for a second project")
-		w.wantProject(text, "--env=X=second", "[] [start second-db.container]")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.WantProject(text, "X=first", "[] [start first-db.container]")
+		w.WantProject(text, "COMPOSE_PROJECT_NAME=first", "[] []")
+		w.WantProject(text, "--name=first", "[] []")
+		w.WantProject(text, "", "the project runs as first, but with the variables of this shell its name is shop")
+		w.WantProject(text, "X=second", "add --name first to continue it, or --name second for a second project")
+		w.WantProject(text, "--env=X=second", "[] [start second-db.container]")
 	})
-	simulate(t, func(w *world) {
-		w.wantProject(text, "", "[] [start shop-db.container]")
-		w.wantProject(text, "X=other", "the project runs as shop")
-		w.wantProject(text, "COMPOSE_PROJECT_NAME=other", "the project runs as shop")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.WantProject(text, "", "[] [start shop-db.container]")
+		w.WantProject(text, "X=other", "the project runs as shop")
+		w.WantProject(text, "COMPOSE_PROJECT_NAME=other", "the project runs as shop")
 	})
 }
 
@@ -95,13 +55,13 @@ func TestTheShellKeepsTheDataOfARunningProject(t *testing.T) {
 			const lacking = "HOME=/home/ann"
 			having := lacking + " " + c.variable
 			for first, second := range map[string]string{lacking: having, having: lacking} {
-				simulate(t, func(w *world) {
-					w.wantProject(c.text, first, "[] [start shop-db.container]")
-					w.wantProject(c.text, first, "[] []")
-					w.wantProject(c.text, second, "and would lose it, because that depends on")
+				fakecluster.Run(t, func(w *fakecluster.World) {
+					w.WantProject(c.text, first, "[] [start shop-db.container]")
+					w.WantProject(c.text, first, "[] []")
+					w.WantProject(c.text, second, "and would lose it, because that depends on")
 					if first == lacking {
-						_, err := w.planProject(c.text, "--env="+c.variable)
-						w.ok(err)
+						_, err := w.PlanProject(c.text, "--env="+c.variable)
+						w.OK(err)
 					}
 				})
 			}
@@ -114,11 +74,11 @@ func TestTheShellWinsOverEnvButKeepsTheNameAndTheData(t *testing.T) {
 		return top + "\nservices: {db: {image: 'db:${TAG:-1}', volumes: ['" + volume + "']}}\n-- .env --\n# comment\n" + env
 	}
 	const started = "[] [start shop-db.container]"
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		text := project("", "./data:/d", "TAG=v1")
-		w.wantProject(text, "", started)
-		w.wantProject(text, "TAG=v2", "[] [replace shop-db.container]")
-		w.wantProject(text, "TAG=v2", "[] []")
+		w.WantProject(text, "", started)
+		w.WantProject(text, "TAG=v2", "[] [replace shop-db.container]")
+		w.WantProject(text, "TAG=v2", "[] []")
 	})
 	for _, c := range []struct{ text, shell, cause string }{
 		{project("", "./a:/d", "COMPOSE_PROJECT_NAME=shop"), "COMPOSE_PROJECT_NAME=other", "COMPOSE_PROJECT_NAME (.env: line 2)"},
@@ -133,22 +93,22 @@ func TestTheShellWinsOverEnvButKeepsTheNameAndTheData(t *testing.T) {
 			"-- b.yml --\nservices: {db: {image: db, volumes: [./b:/d]}}", "F=b.yml", "F (.env: line 1)"},
 	} {
 		for first, second := range map[string]string{"": c.shell, c.shell: ""} {
-			simulate(t, func(w *world) {
-				plan, err := w.planProject(c.text, first)
-				w.ok(err)
-				w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
-				w.wantProject(c.text, first, "[] []")
-				w.wantProject(c.text, second, "that depends on "+c.cause)
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				plan, err := w.PlanProject(c.text, first)
+				w.OK(err)
+				w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
+				w.WantProject(c.text, first, "[] []")
+				w.WantProject(c.text, second, "that depends on "+c.cause)
 			})
 		}
 	}
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		const replaced = "[] [replace shop-db.container]"
 		with := func(value string) string { return project("", "./$V:/d", "V="+value) }
-		w.wantProject(with("a"), "V=b", started)
-		w.wantProject(with("b"), "", "[] []")
-		w.wantProject(with("c"), "--env=V=c", replaced)
-		w.wantProject(with("d"), "V=d", replaced) // an edit of .env is meant
+		w.WantProject(with("a"), "V=b", started)
+		w.WantProject(with("b"), "", "[] []")
+		w.WantProject(with("c"), "--env=V=c", replaced)
+		w.WantProject(with("d"), "V=d", replaced) // an edit of .env is meant
 	})
 }
 
@@ -158,43 +118,43 @@ func TestAProjectBringsItsSecrets(t *testing.T) {
 		changed = "[store the changed secret shop_key from key.txt] [replace shop-db.container]"
 	)
 	with := func(value string) string { return text + "-- key.txt --\n" + value }
-	simulate(t, func(w *world) {
-		w.configure = func(cfg *agent.Config) { cfg.SecretsDir = t.TempDir() }
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.Configure = func(cfg *agent.Config) { cfg.SecretsDir = t.TempDir() }
 		for _, id := range []string{"m1", "m2", "m3"} {
-			w.powerOn(id)
+			w.PowerOn(id)
 		}
 		wantValue := func(want string) {
 			w.Helper()
-			if got, err := w.reg.Secret(w.Context(), "shop_key"); strings.TrimSpace(string(got)) != want {
+			if got, err := w.Registry.Secret(w.Context(), "shop_key"); strings.TrimSpace(string(got)) != want {
 				w.Fatalf("got the secret %q and the error %v, want %q", got, err, want)
 			}
 		}
-		w.wantProject(text, "", "secret shop_key does not exist")
-		_, err := w.planProject(with("hunter1"), "")
-		w.ok(err)
+		w.WantProject(text, "", "secret shop_key does not exist")
+		_, err := w.PlanProject(with("hunter1"), "")
+		w.OK(err)
 		wantValue("")
-		w.wantProject(with("hunter1"), "", "[store the new secret shop_key from key.txt] [start shop-db.container start shop-web.container]")
-		w.wantProject(with("hunter1"), "", "[] []")
-		w.wantProject(with("hunter2"), "", changed)
+		w.WantProject(with("hunter1"), "", "[store the new secret shop_key from key.txt] [start shop-db.container start shop-web.container]")
+		w.WantProject(with("hunter1"), "", "[] []")
+		w.WantProject(with("hunter2"), "", changed)
 		wantValue("hunter2")
 
 		// A secret from fleetctl secret set counts while the file is absent.
-		w.ok(w.client.SetSecret(w.Context(), "shop_key", []byte("by hand")))
-		w.wantProject(text, "", "[] []")
+		w.OK(w.Client.SetSecret(w.Context(), "shop_key", []byte("by hand")))
+		w.WantProject(text, "", "[] []")
 		wantValue("by hand")
-		w.wantProject(with("hunter2"), "", changed)
-		w.wantProject(with("hunter2"), "", "[] []")
+		w.WantProject(with("hunter2"), "", changed)
+		w.WantProject(with("hunter2"), "", "[] []")
 
 		// An apply has ended after it has stored the value.
-		w.ok(w.client.SetSecret(w.Context(), "shop_key", files("-- key --\nhunter3\n")["key"].Data))
-		w.wantProject(with("hunter3"), "", "[] [replace shop-db.container]")
+		w.OK(w.Client.SetSecret(w.Context(), "shop_key", fakecluster.Files("-- key --\nhunter3\n")["key"].Data))
+		w.WantProject(with("hunter3"), "", "[] [replace shop-db.container]")
 
 		const other = "services: {db: {image: db, secrets: [key]}}\nsecrets: {key: {name: $NAME, environment: KEY}}"
-		w.ok(w.client.SetSecret(w.Context(), "unused", []byte("x")))
-		w.wantProject(other, "--name=blog NAME=unused KEY=y", "the application blog has not used it so far")
-		w.wantProject(other, "--name=blog NAME=shop_key KEY=y", "the secret shop_key belongs to shop-db.container of the application shop")
+		w.OK(w.Client.SetSecret(w.Context(), "unused", []byte("x")))
+		w.WantProject(other, "--name=blog NAME=unused KEY=y", "the application blog has not used it so far")
+		w.WantProject(other, "--name=blog NAME=shop_key KEY=y", "the secret shop_key belongs to shop-db.container of the application shop")
 		wantValue("hunter3")
-		w.wantProject(other, "--name=blog NAME=shop_key KEY=y --take-over", "[store the changed secret shop_key from the variable KEY] [start blog-db.container]")
+		w.WantProject(other, "--name=blog NAME=shop_key KEY=y --take-over", "[store the changed secret shop_key from the variable KEY] [start blog-db.container]")
 	})
 }
 
@@ -203,7 +163,7 @@ func TestAVariableThatSystemdWouldPrintIsRefused(t *testing.T) {
 		`A=1 "B=two words" C='x y' D=%i\x20%% E= F=5%`: true, "A=1 \\\n  B=2": true, "": true, `A="a \"b\""`: true,
 		"db.password=hunter": false, "A=two hunter": false, `"A=hunter`: false, `A=hunter\q`: false, "A=hunter%z": false, "1A=hunter": false,
 	} {
-		_, err := deploy.Read(files("-- a.service --\n[Service]\nExecStart=/bin/true\nEnvironment=" + value + "\n"))
+		_, err := deploy.Read(fakecluster.Files("-- a.service --\n[Service]\nExecStart=/bin/true\nEnvironment=" + value + "\n"))
 		got := fmt.Sprint(err)
 		if isValid != (err == nil) || strings.Contains(got, "hunter") || !isValid && !strings.HasPrefix(got, "a.service: line 3: Environment=") {
 			t.Errorf("Environment=%s gives the error %v", value, err)

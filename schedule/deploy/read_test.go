@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -57,7 +58,7 @@ func describe(dir fs.FS, cat string) string {
 // Each folder of testdata/read must give the same result after an editor of Windows has saved it.
 func TestFoldersAreReadAsOnOneHost(t *testing.T) {
 	datadriven.RunTest(t, "testdata/read", func(t *testing.T, d *datadriven.TestData) string {
-		cat, dir := "", files(strings.ReplaceAll(d.Input, "␣", " "))
+		cat, dir := "", fakecluster.Files(strings.ReplaceAll(d.Input, "␣", " "))
 		d.MaybeScanArgs(t, "cat", &cat)
 		want := describe(dir, cat)
 		for _, f := range dir {
@@ -75,7 +76,7 @@ func FuzzRead(f *testing.F) {
 	f.Add("-- k.kube --\n[Kube]\nYaml=y\nSetWorkingDirectory=yaml\n-- y --\nspec: {volumes: [{hostPath: {path: y}}]}\n-- t@.service --\n[Unit]\nA=b\n-- t@1.timer --\n[Timer]\nA=b")
 	f.Add("-- environment.d/a.conf --\nA=${B:-${HOME}}\\$\nB='%'\n-- a.container --\n[Container]\nImage=${A}\nUIDMap=+1:@2:3\n[X-Fleet]\nOwner=ann:/a\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		dir := files(text)
+		dir := fakecluster.Files(text)
 		maps.DeleteFunc(dir, func(name string, _ *fstest.MapFile) bool { return !fs.ValidPath(name) || name == "." })
 		folder, _ := deploy.Read(dir)
 		for _, u := range folder.Units {
@@ -107,7 +108,7 @@ func TestAFolderIsReadOnlyInside(t *testing.T) {
 		{"environment.d/a.conf", "../../private", "environment.d/a.conf is a link to ../../private"},
 	} {
 		dir := filepath.Join(parent, fmt.Sprint(i))
-		err := os.CopyFS(dir, files("-- k.container --\n"+site+"-- site.env --\nA=b\n-- environment.d/b.conf --\n"))
+		err := os.CopyFS(dir, fakecluster.Files("-- k.container --\n"+site+"-- site.env --\nA=b\n-- environment.d/b.conf --\n"))
 		_ = os.Remove(filepath.Join(dir, c.link))
 		if err := errors.Join(err, os.Mkdir(dir+"/site", 0o755), os.Symlink(strings.Replace(c.target, "DIR", dir, 1), filepath.Join(dir, c.link))); err != nil {
 			t.Fatal(err)
@@ -129,7 +130,7 @@ func TestSizesAreCheckedFirstAndAllNamesAndBytesFit(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	for length, want := range map[int]string{255: "launched", 256: "exceeds maximum length (255)"} {
-		if got := describe(files("-- "+strings.Repeat("a", length-8)+".service --\n[Service]\nExecStart=/bin/a"), ""); !strings.Contains(got, want) {
+		if got := describe(fakecluster.Files("-- "+strings.Repeat("a", length-8)+".service --\n[Service]\nExecStart=/bin/a"), ""); !strings.Contains(got, want) {
 			t.Errorf("a name of %d bytes: got %s, want %s", length, got, want)
 		}
 	}

@@ -11,12 +11,10 @@ import (
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
-
-// presences are by "MACHINE NAME".
-type presences = map[string]unit.VolumePresence
 
 var (
 	hasFiles = unit.VolumePresence{Exists: true}
@@ -24,32 +22,26 @@ var (
 	isShared = unit.VolumePresence{Exists: true, IsShared: true}
 )
 
-func (w *world) haveFiles(found presences, silent string) {
-	w.locked(func() {
-		w.inspection = &inspection{found: found, silent: silent, volumes: map[string][]string{"db:1": nil, "db:2": nil}}
-	})
-}
-
 // starters are the ways to start a database with the volume shop_rows. Each prefers m1, and returns the name of its unit.
-var starters = map[string]func(w *world, machine string, startEmpty bool) (string, error){
-	"apply of a project": func(w *world, machine string, startEmpty bool) (string, error) {
+var starters = map[string]func(w *fakecluster.World, machine string, startEmpty bool) (string, error){
+	"apply of a project": func(w *fakecluster.World, machine string, startEmpty bool) (string, error) {
 		rule := "Prefer: hostname=m1"
 		if machine != "" {
 			rule = "MachineMetadata: hostname=" + machine
 		}
-		folder := w.project("\n  db: {image: db:1, restart: always, volumes: ['rows:/rows'], x-fleet: {" + rule + "}}\nvolumes: {rows: }")
-		plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{StartEmpty: startEmpty})
+		folder := w.Project("\n  db: {image: db:1, restart: always, volumes: ['rows:/rows'], x-fleet: {" + rule + "}}\nvolumes: {rows: }")
+		plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{StartEmpty: startEmpty})
 		if err == nil {
-			err = plan.Apply(w.Context(), w.client, deploy.WaitOptions{})
+			err = plan.Apply(w.Context(), w.Client, deploy.WaitOptions{})
 		}
 		return "shop-db.container", err
 	},
-	"apply of a Quadlet file": func(w *world, machine string, startEmpty bool) (string, error) {
-		_, err := w.apply(files(dbWithRows(machine)), deploy.PlanOptions{StartEmpty: startEmpty})
+	"apply of a Quadlet file": func(w *fakecluster.World, machine string, startEmpty bool) (string, error) {
+		_, err := w.Apply(fakecluster.Files(dbWithRows(machine)), deploy.PlanOptions{StartEmpty: startEmpty})
 		return "db.container", err
 	},
-	"start of a Quadlet file": func(w *world, machine string, startEmpty bool) (string, error) {
-		return "db.container", w.start(filepath.Join(w.onDisk("shop", dbWithRows(machine)), "db.container"), startEmpty)
+	"start of a Quadlet file": func(w *fakecluster.World, machine string, startEmpty bool) (string, error) {
+		return "db.container", w.Start(filepath.Join(w.OnDisk("shop", dbWithRows(machine)), "db.container"), startEmpty)
 	},
 }
 
@@ -61,64 +53,54 @@ func dbWithRows(machine string) string {
 	return "-- db.container --\n[Container]\nImage=db\nVolume=shop_rows:/rows\n[X-Fleet]\n" + rule + "\n"
 }
 
-// start does the steps of "fleetctl start".
-func (w *world) start(path string, startEmpty bool) error {
-	uploaded, err := deploy.Upload(w.Context(), w.client, path, deploy.UploadOptions{StartEmpty: startEmpty})
-	if err != nil {
-		return err
-	}
-	_, err = deploy.Launch(w.Context(), w.client, []string{uploaded.Name})
-	return cmp.Or(err, deploy.Wait(w.Context(), w.client, []string{uploaded.Name}, deploy.WaitOptions{Timeout: time.Minute}))
-}
-
 func TestANewVolumeGoesToTheMachineWithItsFiles(t *testing.T) {
 	const flag = "; to start empty, add --start-empty"
 	for name, c := range map[string]struct {
-		found                presences
+		found                fakecluster.Presences
 		silent, down, docker string
 		rule                 string // the only machine that the unit may use
 		want                 string // the machine, or the error
 	}{
 		"no files":              {want: "m1"},
-		"one machine":           {found: presences{"m3 shop_rows": hasFiles}, want: "m3"},
-		"beside an empty one":   {found: presences{"m1 shop_rows": isEmpty, "m3 shop_rows": hasFiles}, want: "m3"},
-		"two machines":          {found: presences{"m2 shop_rows": hasFiles, "m3 shop_rows": hasFiles}, want: ".*line .*: shop_rows has files on m2, m3: choose one with .*MachineMetadata.*hostname=m2.*"},
-		"two, and a choice":     {found: presences{"m2 shop_rows": hasFiles, "m3 shop_rows": hasFiles}, rule: "m3", want: "m3"},
-		"a rule leads away":     {found: presences{"m3 shop_rows": hasFiles}, rule: "m2", want: ".*shop_rows has files on m3, but the rules .*" + flag},
-		"all from the network":  {found: presences{"m1 shop_rows": isShared, "m2 shop_rows": isShared, "m3 shop_rows": isShared}, want: "m1"},
+		"one machine":           {found: fakecluster.Presences{"m3 shop_rows": hasFiles}, want: "m3"},
+		"beside an empty one":   {found: fakecluster.Presences{"m1 shop_rows": isEmpty, "m3 shop_rows": hasFiles}, want: "m3"},
+		"two machines":          {found: fakecluster.Presences{"m2 shop_rows": hasFiles, "m3 shop_rows": hasFiles}, want: ".*line .*: shop_rows has files on m2, m3: choose one with .*MachineMetadata.*hostname=m2.*"},
+		"two, and a choice":     {found: fakecluster.Presences{"m2 shop_rows": hasFiles, "m3 shop_rows": hasFiles}, rule: "m3", want: "m3"},
+		"a rule leads away":     {found: fakecluster.Presences{"m3 shop_rows": hasFiles}, rule: "m2", want: ".*shop_rows has files on m3, but the rules .*" + flag},
+		"all from the network":  {found: fakecluster.Presences{"m1 shop_rows": isShared, "m2 shop_rows": isShared, "m3 shop_rows": isShared}, want: "m1"},
 		"a slow machine":        {silent: "m3", want: `.*shop_rows would start empty, but m3 may have the data, and does not answer \(timeout\).*` + flag},
 		"a machine is down":     {down: "m3", want: ".*shop_rows would start empty, but m3 may have the data, and is down.*" + flag},
-		"one has it, one down":  {found: presences{"m2 shop_rows": hasFiles}, down: "m3", want: ".*has files on m2, but m3 may have the data, and is down.*hostname=m2.*"},
-		"a choice, one is down": {found: presences{"m2 shop_rows": hasFiles}, down: "m3", rule: "m2", want: "m2"},
+		"one has it, one down":  {found: fakecluster.Presences{"m2 shop_rows": hasFiles}, down: "m3", want: ".*has files on m2, but m3 may have the data, and is down.*hostname=m2.*"},
+		"a choice, one is down": {found: fakecluster.Presences{"m2 shop_rows": hasFiles}, down: "m3", rule: "m2", want: "m2"},
 		"only Docker":           {docker: "m2", want: ".*Docker has a volume shop_rows on m2, .* fleetctl volume import --new --machine m2 shop_rows" + flag},
-		"imported from Docker":  {docker: "m2", found: presences{"m2 shop_rows": hasFiles}, want: "m2"},
+		"imported from Docker":  {docker: "m2", found: fakecluster.Presences{"m2 shop_rows": hasFiles}, want: "m2"},
 	} {
 		for way, start := range starters {
 			t.Run(name+"/"+way, func(t *testing.T) {
-				simulate(t, func(w *world) {
-					w.configure = func(cfg *agent.Config) {
+				fakecluster.Run(t, func(w *fakecluster.World) {
+					w.Configure = func(cfg *agent.Config) {
 						if cfg.Machine.ID == c.docker {
 							cfg.Machine.Facts[podmanhost.DockerVolumesFact] = "other,shop_rows"
 						}
 					}
-					w.guardData()
-					w.haveFiles(c.found, c.silent)
+					w.GuardData()
+					w.HaveFiles(c.found, c.silent)
 					if c.down != "" {
-						w.powerOff(c.down)
-						time.Sleep(3 * ttl)
+						w.PowerOff(c.down)
+						time.Sleep(3 * fakecluster.TTL)
 					}
 					unitName, err := start(w, c.rule, false)
 					if err == nil {
-						w.want(w.where(unitName)+" "+w.records(), c.want+` \[shop_rows on `+c.want+`\]`)
+						w.Want(w.Where(unitName)+" "+w.Records(), c.want+` \[shop_rows on `+c.want+`\]`)
 						return
 					}
-					w.want(err, c.want)
-					units, errList := w.client.Units(w.Context())
-					w.ok(errList)
-					w.want(fmt.Sprint(len(units), " ", w.records()), `0 \[\]`)
+					w.Want(err, c.want)
+					units, errList := w.Client.Units(w.Context())
+					w.OK(errList)
+					w.Want(fmt.Sprint(len(units), " ", w.Records()), `0 \[\]`)
 					if errors.Is(err, deploy.ErrEmptyStart) {
 						_, err = start(w, c.rule, true)
-						w.want(fmt.Sprint(err, " ", w.where(unitName)), "<nil> "+cmp.Or(c.rule, "m1"))
+						w.Want(fmt.Sprint(err, " ", w.Where(unitName)), "<nil> "+cmp.Or(c.rule, "m1"))
 					}
 				})
 			})
@@ -132,57 +114,57 @@ func TestFoldersAndStateAreFoundToo(t *testing.T) {
 		"-- data/x --\n-- a.container --\n[Container]\nImage=x\nVolume=./data:/a\n": "/var/lib/fleet/data/a.container/data",
 		"-- a.service --\n[Service]\nExecStart=/a\nStateDirectory=a\n":              "/var/lib/a",
 	} {
-		simulate(t, func(w *world) {
-			w.guardData()
-			w.haveFiles(presences{"m1 " + place: isEmpty, "m3 " + place: hasFiles}, "")
-			w.deploy(text + "[X-Fleet]\nPrefer=hostname=m1\n")
-			w.want(w.where("a.container")+w.where("a.service"), "m3")
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			w.GuardData()
+			w.HaveFiles(fakecluster.Presences{"m1 " + place: isEmpty, "m3 " + place: hasFiles}, "")
+			w.Deploy(text + "[X-Fleet]\nPrefer=hostname=m1\n")
+			w.Want(w.Where("a.container")+w.Where("a.service"), "m3")
 		})
 	}
 }
 
 func TestAUnitThatWasUnloadedBeforeTheUpgradeFindsItsState(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.storeAsBefore("ledger.service", "[Service]\n"+keepsState+"\n[X-Fleet]\nPrefer=hostname=m1\n", record.Inactive)
-		w.guardData()
-		w.haveFiles(presences{"m2 /var/lib/ledger": hasFiles}, "")
-		w.ok(w.start(filepath.Join(w.TempDir(), "ledger.service"), false))
-		w.want(w.where("ledger.service"), "m2")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.StoreAsBefore("ledger.service", "[Service]\n"+fakecluster.KeepsState+"\n[X-Fleet]\nPrefer=hostname=m1\n", record.Inactive)
+		w.GuardData()
+		w.HaveFiles(fakecluster.Presences{"m2 /var/lib/ledger": hasFiles}, "")
+		w.OK(w.Start(filepath.Join(w.TempDir(), "ledger.service"), false))
+		w.Want(w.Where("ledger.service"), "m2")
 	})
 }
 
 func TestAGroupWithFilesOnTwoMachinesIsRefused(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.guardData()
-		w.haveFiles(presences{"m2 pages": hasFiles, "m3 shop_rows": hasFiles}, "")
-		_, err := w.apply(files(dbWithRows("")+"-- web.container --\n[Unit]\nRequires=db.service\n[Container]\nImage=web\nVolume=pages:/p"), deploy.PlanOptions{})
-		w.want(err, "web.container: line 5: pages has files on m2, but the unit has other data on m3: .* import --new --machine m3 pages; to start empty.*")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.GuardData()
+		w.HaveFiles(fakecluster.Presences{"m2 pages": hasFiles, "m3 shop_rows": hasFiles}, "")
+		_, err := w.Apply(fakecluster.Files(dbWithRows("")+"-- web.container --\n[Unit]\nRequires=db.service\n[Container]\nImage=web\nVolume=pages:/p"), deploy.PlanOptions{})
+		w.Want(err, "web.container: line 5: pages has files on m2, but the unit has other data on m3: .* import --new --machine m3 pages; to start empty.*")
 	})
 }
 
 func TestAMachineThatIsDownDelaysNoUpdate(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.guardData()
-		w.haveFiles(nil, "")
-		w.deploy(dbWithRows(""))
-		w.powerOff("m3")
-		time.Sleep(3 * ttl)
-		out, err := w.apply(files(dbWithRows("")+"[Container]\nVolume=cache:/cache\n"), deploy.PlanOptions{})
-		w.ok(err)
-		w.want(out, "warning: db.container: line .*: cache may start empty, and m3 may have the data, and is down\nreplace db.container\n")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.GuardData()
+		w.HaveFiles(nil, "")
+		w.Deploy(dbWithRows(""))
+		w.PowerOff("m3")
+		time.Sleep(3 * fakecluster.TTL)
+		out, err := w.Apply(fakecluster.Files(dbWithRows("")+"[Container]\nVolume=cache:/cache\n"), deploy.PlanOptions{})
+		w.OK(err)
+		w.Want(out, "warning: db.container: line .*: cache may start empty, and m3 may have the data, and is down\nreplace db.container\n")
 	})
 }
 
 func TestFilesThatAUserHasGivenUpAreNotFoundAgain(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.guardData()
-		w.haveFiles(presences{"m3 shop_rows": hasFiles}, "")
-		w.deploy(dbWithRows(""))
-		w.ok(w.client.DestroyUnit(w.Context(), "db.container"))
-		w.ok(w.client.ForgetVolume(w.Context(), "shop_rows", "m3"))
-		time.Sleep(ttl)
-		w.deploy(dbWithRows(""))
-		w.want(w.records(), `\[shop_rows on m1\]`)
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.GuardData()
+		w.HaveFiles(fakecluster.Presences{"m3 shop_rows": hasFiles}, "")
+		w.Deploy(dbWithRows(""))
+		w.OK(w.Client.DestroyUnit(w.Context(), "db.container"))
+		w.OK(w.Client.ForgetVolume(w.Context(), "shop_rows", "m3"))
+		time.Sleep(fakecluster.TTL)
+		w.Deploy(dbWithRows(""))
+		w.Want(w.Records(), `\[shop_rows on m1\]`)
 	})
 }
 
@@ -206,43 +188,43 @@ func TestANewNameForDataIsRefused(t *testing.T) {
 		"a further volume":      {before: notes("notes", "rows", ""), after: notes("notes", "rows", "Volume=pages:/pages"), want: "<nil>"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, func(w *world) {
-				w.guardData()
-				w.haveFiles(nil, "")
-				w.folderName = "notes"
-				w.deploy(c.before + "\n[X-Fleet]\nPrefer=hostname=m1")
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				w.GuardData()
+				w.HaveFiles(nil, "")
+				w.FolderName = "notes"
+				w.Deploy(c.before + "\n[X-Fleet]\nPrefer=hostname=m1")
 				if c.destroy {
-					w.ok(w.client.DestroyUnit(w.Context(), "notes.container"))
+					w.OK(w.Client.DestroyUnit(w.Context(), "notes.container"))
 				}
-				_, err := w.apply(files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune})
-				w.want(err, c.want)
-				_, err = w.apply(files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune, StartEmpty: true})
-				w.ok(err)
+				_, err := w.Apply(fakecluster.Files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune})
+				w.Want(err, c.want)
+				_, err = w.Apply(fakecluster.Files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune, StartEmpty: true})
+				w.OK(err)
 			})
 		})
 	}
 }
 
 func TestTheVolumeOfAnImageGetsNoNewNameInSilence(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.guardData()
-		w.locked(func() {
-			w.inspection = &inspection{volumes: map[string][]string{"db:1": {"/db/data"}, "db:2": {"/db"}}}
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		w.GuardData()
+		w.Locked(func() {
+			w.Inspection = &fakecluster.Inspection{Volumes: map[string][]string{"db:1": {"/db/data"}, "db:2": {"/db"}}}
 		})
-		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
-		starts := w.countStarts()
+		w.Want(w.Up("\n  db: {image: db:1, restart: always}"), "<nil>")
+		starts := w.CountStarts()
 		const renamed = `.*shop_rows_db_data would start without the data .* declare a volume with "name: shop_db_db_data".*`
-		w.want(w.planned("\n  rows: {image: db:1, restart: always}"), renamed)
-		w.want(w.up("\n  db: {image: db:2, restart: always}"), ".*shop_db_db would start without the data .* in shop_db_db_data.*no unit was changed")
-		if got := w.countStarts(); got != starts {
+		w.Want(planned(w, "\n  rows: {image: db:1, restart: always}"), renamed)
+		w.Want(w.Up("\n  db: {image: db:2, restart: always}"), ".*shop_db_db would start without the data .* in shop_db_db_data.*no unit was changed")
+		if got := w.CountStarts(); got != starts {
 			t.Errorf("starts: got %s, want %s", got, starts)
 		}
 
 		const advised = "\n  rows: {image: db:1, restart: always, volumes: ['old:/db/data']}\nvolumes: {old: {name: shop_db_db_data}}"
-		plan, err := deploy.NewPlan(w.Context(), w.client, w.project(advised), deploy.PlanOptions{Prune: true, Application: "shop"})
-		w.ok(err)
-		w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
-		w.wantVolumesOf("shop-rows.container", "shop_db_db_data")
+		plan, err := deploy.NewPlan(w.Context(), w.Client, w.Project(advised), deploy.PlanOptions{Prune: true, Application: "shop"})
+		w.OK(err)
+		w.OK(plan.Apply(w.Context(), w.Client, deploy.WaitOptions{}))
+		wantVolumesOf(w, "shop-rows.container", "shop_db_db_data")
 	})
 }
 
@@ -250,26 +232,26 @@ func TestAnAcceptOfNoFilesIsRefused(t *testing.T) {
 	const refused = "m. has no files in shop_rows: .*; to start empty, add --start-empty"
 	for _, c := range []struct {
 		to         string
-		found      presences
+		found      fakecluster.Presences
 		startEmpty bool
 		want       string
 	}{
 		{to: "m1", want: refused},
-		{to: "m1", found: presences{"m1 shop_rows": isEmpty}, want: refused},
-		{to: "m2", found: presences{"m2 shop_rows": isEmpty}, want: refused},
-		{to: "m1", found: presences{"m1 shop_rows": hasFiles}, want: "<nil>"},
+		{to: "m1", found: fakecluster.Presences{"m1 shop_rows": isEmpty}, want: refused},
+		{to: "m2", found: fakecluster.Presences{"m2 shop_rows": isEmpty}, want: refused},
+		{to: "m1", found: fakecluster.Presences{"m1 shop_rows": hasFiles}, want: "<nil>"},
 		{to: "m1", startEmpty: true, want: "<nil>"},
 		{to: "m2", want: "<nil>"}, // the unit waits for an import
 	} {
-		simulate(t, func(w *world) {
-			w.deploy(dbWithRows(""))
-			w.ok(w.client.SetDesiredState(w.Context(), "db.container", record.Loaded))
-			time.Sleep(ttl)
-			w.haveFiles(c.found, "")
-			records, err := w.client.Volumes(w.Context())
-			w.ok(err)
-			_, err = deploy.AcceptVolume(w.Context(), w.client, records[0], c.to, deploy.AcceptOptions{StartEmpty: c.startEmpty})
-			w.want(err, c.want)
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			w.Deploy(dbWithRows(""))
+			w.OK(w.Client.SetDesiredState(w.Context(), "db.container", record.Loaded))
+			time.Sleep(fakecluster.TTL)
+			w.HaveFiles(c.found, "")
+			records, err := w.Client.Volumes(w.Context())
+			w.OK(err)
+			_, err = deploy.AcceptVolume(w.Context(), w.Client, records[0], c.to, deploy.AcceptOptions{StartEmpty: c.startEmpty})
+			w.Want(err, c.want)
 		})
 	}
 }

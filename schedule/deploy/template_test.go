@@ -1,120 +1,91 @@
 package deploy_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 )
 
-func webRunning(program string) string {
-	return "-- web@.service --\n[Service]\nExecStart=" + program + "\n"
-}
-
-// programs returns ExecStart= of stored units.
-func (w *world) programs(names ...string) string {
-	w.Helper()
-	var all []string
-	for _, name := range names {
-		u, err := w.reg.Unit(w.Context(), name)
-		w.ok(err)
-		all = append(all, u.File.Value("Service", "ExecStart"))
-	}
-	return strings.Join(all, " ")
-}
-
-func (w *world) scaleTo(count string) {
-	w.Helper()
-	_, err := w.scale([]string{count})
-	w.ok(err)
-}
-
-func (w *world) undoRollouts(names ...string) error {
-	w.Helper()
-	begun, _, err := deploy.UndoRollouts(w.Context(), w.client, names)
-	w.ok(err)
-	return deploy.WaitForRollouts(w.Context(), w.client, begun, deploy.WaitOptions{})
-}
-
 // updateWeb leaves two instances that a rollout has changed from /good to /bad.
-func (w *world) updateWeb() {
+func updateWeb(w *fakecluster.World) {
 	w.Helper()
-	w.deploy(webRunning("/good"))
-	w.scaleTo("web=2")
-	w.deploy(webRunning("/bad"))
+	w.Deploy(fakecluster.WebRunning("/good"))
+	w.ScaleTo("web=2")
+	w.Deploy(fakecluster.WebRunning("/bad"))
 }
 
 func TestAnUndoOfAllInstancesTakesBackTheirTemplate(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.updateWeb()
-		w.scaleTo("web=3")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		updateWeb(w)
+		w.ScaleTo("web=3")
 		time.Sleep(time.Hour) // unused files go meanwhile
-		w.ok(w.undoRollouts("web@3.service", "web@1.service"))
-		w.want(w.programs("web@.service"), "/bad")
-		w.ok(w.undoRollouts("web@2.service"))
-		w.want(w.programs("web@.service"), "/good")
-		w.want(w.notices(), `\[\]`)
+		w.OK(w.UndoRollouts("web@3.service", "web@1.service"))
+		w.Want(w.Programs("web@.service"), "/bad")
+		w.OK(w.UndoRollouts("web@2.service"))
+		w.Want(w.Programs("web@.service"), "/good")
+		w.Want(w.Notices(), `\[\]`)
 
-		count, err := deploy.Instances(w.Context(), w.client, "web")
-		w.ok(err)
-		w.want(count, "3")
-		changes, err := w.apply(files(webRunning("/good")), deploy.PlanOptions{})
-		w.ok(err)
-		w.want(changes, "")
+		count, err := deploy.Instances(w.Context(), w.Client, "web")
+		w.OK(err)
+		w.Want(count, "3")
+		changes, err := w.Apply(fakecluster.Files(fakecluster.WebRunning("/good")), deploy.PlanOptions{})
+		w.OK(err)
+		w.Want(changes, "")
 
-		w.ok(w.undoRollouts("web@1.service", "web@2.service", "web@3.service"))
-		w.want(w.programs("web@.service", "web@1.service"), "/good /good") // a repeat changes nothing
-		w.scaleTo("web=4")
-		w.want(w.programs("web@4.service"), "/good")
+		w.OK(w.UndoRollouts("web@1.service", "web@2.service", "web@3.service"))
+		w.Want(w.Programs("web@.service", "web@1.service"), "/good /good") // a repeat changes nothing
+		w.ScaleTo("web=4")
+		w.Want(w.Programs("web@4.service"), "/good")
 	})
 }
 
 func TestAnUndoLeavesNoPulledImageInTheTemplate(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		pull := func(version string) {
-			w.push("x", version)
-			_, err := w.apply(files(webTemplate), deploy.PlanOptions{Pull: true})
-			w.ok(err)
+			w.Push("x", version)
+			_, err := w.Apply(fakecluster.Files(fakecluster.WebTemplate), deploy.PlanOptions{Pull: true})
+			w.OK(err)
 		}
-		w.deploy(webTemplate)
-		w.scaleTo("web=1")
+		w.Deploy(fakecluster.WebTemplate)
+		w.ScaleTo("web=1")
 		pull("v2")
 		pull("v3")
-		w.ok(w.undoRollouts("web@1.container"))
+		w.OK(w.UndoRollouts("web@1.container"))
 		pull("v4")
-		w.scaleTo("web=2")
-		w.want(w.imagesOf("web"), "x-v4 x-v4")
+		w.ScaleTo("web=2")
+		w.Want(w.ImagesOf("web"), "x-v4 x-v4")
 	})
 }
 
 func TestAnUndoKeepsATemplateThatHasAnotherFile(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.updateWeb()
-		folder, err := deploy.Read(files(webRunning("/third")))
-		w.ok(err)
-		w.ok(w.reg.ReplaceUnit(w.Context(), "web@.service", folder.Units[0].File, folder.Units[0].DesiredState))
-		w.ok(w.undoRollouts("web@1.service", "web@2.service"))
-		w.want(w.programs("web@.service", "web@1.service"), "/third /good")
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		updateWeb(w)
+		folder, err := deploy.Read(fakecluster.Files(fakecluster.WebRunning("/third")))
+		w.OK(err)
+		w.OK(w.Registry.ReplaceUnit(w.Context(), "web@.service", folder.Units[0].File, folder.Units[0].DesiredState))
+		w.OK(w.UndoRollouts("web@1.service", "web@2.service"))
+		w.Want(w.Programs("web@.service", "web@1.service"), "/third /good")
 	})
 }
 
 func TestAPlanSaysHowToStartATemplateWithoutInstances(t *testing.T) {
-	simulate(t, func(w *world) {
+	fakecluster.Run(t, func(w *fakecluster.World) {
 		warningsOf := func(text string) []deploy.Warning {
-			plan, err := w.planFor(text)
-			w.ok(err)
+			plan, err := w.PlanFor(text)
+			w.OK(err)
 			return plan.Warnings
 		}
-		w.want(warningsOf(webRunning("/good")), `\[web@.service: the template has no instance: .* fleetctl scale web=1\]`)
+		w.Want(warningsOf(fakecluster.WebRunning("/good")), `\[web@.service: the template has no instance: .* fleetctl scale web=1\]`)
 		for _, user := range []string{
 			"-- web@1.service --\n[Service]\nExecStart=/good\n",
 			"-- db.service --\n[Unit]\nOnFailure=web@%n.service\n[Service]\nExecStart=/db\n",
 		} {
-			w.want(warningsOf(webRunning("/good")+user), `\[\]`)
+			w.Want(warningsOf(fakecluster.WebRunning("/good")+user), `\[\]`)
 		}
-		w.deploy(webRunning("/good"))
-		w.scaleTo("web=1")
-		w.want(warningsOf(webRunning("/better")), `\[\]`)
+		w.Deploy(fakecluster.WebRunning("/good"))
+		w.ScaleTo("web=1")
+		w.Want(warningsOf(fakecluster.WebRunning("/better")), `\[\]`)
 	})
 }

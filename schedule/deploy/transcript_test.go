@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit/bundle"
 )
@@ -32,115 +33,90 @@ import (
 func TestClusterTranscripts(t *testing.T) {
 	t.Parallel()
 	datadriven.Walk(t, "testdata/cluster", func(t *testing.T, path string) {
-		simulate(t, func(w *world) {
-			last := &application{}
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			last := &fakecluster.Application{}
 			datadriven.RunTest(w.T, path, func(_ *testing.T, d *datadriven.TestData) string {
-				out, err := w.command(d, last)
+				out, err := command(w, d, last)
 				if err != nil {
-					out += fmt.Sprintln("error:", printed(w.T, err))
+					out += fmt.Sprintln("error:", fakecluster.Printed(w.T, err))
 				}
-				time.Sleep(3 * ttl)
-				return out + w.status()
+				time.Sleep(3 * fakecluster.TTL)
+				return out + w.Status()
 			})
 		})
 	})
 }
 
-func (w *world) command(d *datadriven.TestData, last *application) (out string, err error) {
+func command(w *fakecluster.World, d *datadriven.TestData, last *fakecluster.Application) (out string, err error) {
 	switch ctx := w.Context(); d.Cmd {
 	case "apply":
-		last.dir = files(d.Input)
+		last.Dir = fakecluster.Files(d.Input)
 		o, cat := deploy.PlanOptions{Prune: d.HasArg("prune"), TakeOver: d.HasArg("take-over"), StartEmpty: d.HasArg("start-empty")}, ""
-		w.folderName = ""
-		for key, value := range map[string]*string{"dir": &w.folderName, "name": &o.Application, "owner": &o.Owner, "cat": &cat} {
+		w.FolderName = ""
+		for key, value := range map[string]*string{"dir": &w.FolderName, "name": &o.Application, "owner": &o.Owner, "cat": &cat} {
 			d.MaybeScanArgs(w.T, key, value)
 		}
-		out, err = w.apply(last.dir, o)
-		if u, missing := w.reg.Unit(ctx, cat); missing == nil {
+		out, err = w.Apply(last.Dir, o)
+		if u, missing := w.Registry.Unit(ctx, cat); missing == nil {
 			_, bundled := u.File.SplitFiles()
 			out += fmt.Sprintf("owner %q, paths %v, files %q\n", u.Profile.Owner, u.Profile.Paths, bundled)
 		}
 		return out, err
 	case "applications":
-		all, err := deploy.Applications(ctx, w.client)
+		all, err := deploy.Applications(ctx, w.Client)
 		var rows []string
 		for _, name := range slices.Sorted(maps.Keys(all)) {
 			rows = append(rows, fmt.Sprintf("{%s %v}", name, all[name]))
 		}
 		return fmt.Sprintln(rows), err
 	case "destroy-application":
-		plan, err := deploy.NewDestroyPlan(ctx, w.client, d.CmdArgs[0].Key)
+		plan, err := deploy.NewDestroyPlan(ctx, w.Client, d.CmdArgs[0].Key)
 		if err != nil {
 			return "", err
 		}
-		return w.carryOut(ctx, plan, nil)
+		return w.CarryOut(ctx, plan, nil)
 	case "append":
-		for name, f := range files(d.Input) {
-			last.add(name, "%s", strings.TrimSpace(string(f.Data)))
+		for name, f := range fakecluster.Files(d.Input) {
+			last.Add(name, "%s", strings.TrimSpace(string(f.Data)))
 		}
-		return w.apply(last.dir, deploy.PlanOptions{})
+		return w.Apply(last.Dir, deploy.PlanOptions{})
 	case "scale":
-		return w.scale(strings.Fields(d.Input))
+		return w.Scale(strings.Fields(d.Input))
 	case "legacy":
-		last.dir = files(d.Input)
-		w.storeLegacy(last.dir, d.CmdArgs)
+		last.Dir = fakecluster.Files(d.Input)
+		storeLegacy(w, last.Dir, d.CmdArgs)
 	case "destroy":
 		for _, arg := range d.CmdArgs {
-			w.ok(w.client.DestroyUnit(ctx, arg.Key))
+			w.OK(w.Client.DestroyUnit(ctx, arg.Key))
 		}
 	case "drain":
-		err = errors.Join(w.client.Drain(ctx, d.CmdArgs[0].Key), w.client.SetMachineState(ctx, d.CmdArgs[0].Key, schedule.Open))
+		err = errors.Join(w.Client.Drain(ctx, d.CmdArgs[0].Key), w.Client.SetMachineState(ctx, d.CmdArgs[0].Key, schedule.Open))
 	case "off":
-		w.powerOff(d.CmdArgs[0].Key)
+		w.PowerOff(d.CmdArgs[0].Key)
 	case "on":
-		w.powerOn(d.CmdArgs[0].Key)
+		w.PowerOn(d.CmdArgs[0].Key)
 	case "forget":
-		err = w.client.ForgetVolume(ctx, d.CmdArgs[0].Key, d.CmdArgs[1].Key)
+		err = w.Client.ForgetVolume(ctx, d.CmdArgs[0].Key, d.CmdArgs[1].Key)
 	default:
 		w.Fatalf("unknown command %s", d.Cmd)
 	}
 	return "", err
 }
 
-func (w *world) storeLegacy(dir fs.FS, placements []datadriven.CmdArg) {
+func storeLegacy(w *fakecluster.World, dir fs.FS, placements []datadriven.CmdArg) {
 	ctx := w.Context()
-	for id := range w.daemons {
-		w.startDaemon(id, false)
-		defer w.powerOn(id)
+	for id := range w.Daemons {
+		w.StartDaemon(id, false)
+		defer w.PowerOn(id)
 	}
 	for _, p := range placements {
 		f, err := bundle.ReadFile(dir, p.Key)
-		w.ok(err)
-		w.ok(w.reg.CreateUnit(ctx, p.Key, f, record.Launched))
+		w.OK(err)
+		w.OK(w.Registry.CreateUnit(ctx, p.Key, f, record.Launched))
 		object, err := json.Marshal(map[string]any{"Name": p.Key, "UnitHash": f.Hash(), "Global": false})
-		w.ok(err)
-		_, err = w.store.Update(ctx, recordstore.DefaultPrefix+"job/"+p.Key+"/object", string(object), kv.UpdateOptions{})
-		w.ok(errors.Join(err, w.reg.Schedule(ctx, p.Key, p.Vals[0])))
+		w.OK(err)
+		_, err = w.Store.Update(ctx, recordstore.DefaultPrefix+"job/"+p.Key+"/object", string(object), kv.UpdateOptions{})
+		w.OK(errors.Join(err, w.Registry.Schedule(ctx, p.Key, p.Vals[0])))
 	}
-	time.Sleep(ttl)
-}
-
-func (w *world) status() (out string) {
-	o, err := w.reg.Overview(w.Context())
-	w.ok(err)
-	volumes, err := w.client.Volumes(w.Context())
-	w.ok(err)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, u := range o.Units {
-		out += fmt.Sprintf("= %s %s, starts: %d\n", u.Name, u.Verdict.On(u.Verdict.Machine), w.starts[u.Name])
-		if u.Rollout != nil && u.Rollout.State == record.RolloutFailed && u.Hash == u.Rollout.Old {
-			out += "  has its old file\n"
-		}
-	}
-	slices.SortFunc(volumes, func(a, b record.Volume) int { return strings.Compare(a.Name+" "+a.Machine, b.Name+" "+b.Machine) })
-	for _, v := range volumes {
-		if !v.Forgotten {
-			out += fmt.Sprintln("= data", v.Name, "on", v.Where())
-		}
-	}
-	for _, n := range o.Notices {
-		out += fmt.Sprintf("= notice (problem %v): %s\n", n.Problem, n.Message())
-	}
-	return out
+	time.Sleep(fakecluster.TTL)
 }

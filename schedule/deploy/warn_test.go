@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 )
 
 func TestAPlanComparesVersionsOfPodmanByNumber(t *testing.T) {
@@ -15,33 +16,33 @@ func TestAPlanComparesVersionsOfPodmanByNumber(t *testing.T) {
 		{"5.2", "5.0", "5.1"}:        "..",
 		{"4.9.3", "4.10.0", "4.9"}:   ".*web.container: line 3: StopSignal= needs Podman 5.2, and the newest in the cluster is 4.10.0.",
 	} {
-		simulate(t, func(w *world) {
+		fakecluster.Run(t, func(w *fakecluster.World) {
 			w.Log(versions)
-			w.configure = func(cfg *agent.Config) { cfg.Machine.Facts["podman"] = versions[cfg.Machine.ID[1]-'1'] }
+			w.Configure = func(cfg *agent.Config) { cfg.Machine.Facts["podman"] = versions[cfg.Machine.ID[1]-'1'] }
 			for _, id := range []string{"m1", "m2", "m3"} {
-				w.powerOn(id)
+				w.PowerOn(id)
 			}
 			time.Sleep(time.Second)
-			folder, err := deploy.Read(files("-- web.container --\n[Container]\nImage=web\nStopSignal=SIGINT"))
-			w.ok(err)
-			plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
-			w.ok(err)
-			w.want(plan.Warnings, want)
+			folder, err := deploy.Read(fakecluster.Files("-- web.container --\n[Container]\nImage=web\nStopSignal=SIGINT"))
+			w.OK(err)
+			plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{})
+			w.OK(err)
+			w.Want(plan.Warnings, want)
 		})
 	}
 }
 
 // warningsFor returns the warnings of a plan for a cluster whose machines have the given facts.
-func warningsFor(w *world, facts map[string]string, text string) []deploy.Warning {
-	w.configure = func(cfg *agent.Config) { cfg.Machine.Facts = facts }
+func warningsFor(w *fakecluster.World, facts map[string]string, text string) []deploy.Warning {
+	w.Configure = func(cfg *agent.Config) { cfg.Machine.Facts = facts }
 	for _, id := range []string{"m1", "m2", "m3"} {
-		w.powerOn(id)
+		w.PowerOn(id)
 	}
 	time.Sleep(time.Second)
-	folder, err := deploy.Read(files(text))
-	w.ok(err)
-	plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
-	w.ok(err)
+	folder, err := deploy.Read(fakecluster.Files(text))
+	w.OK(err)
+	plan, err := deploy.NewPlan(w.Context(), w.Client, folder, deploy.PlanOptions{})
+	w.OK(err)
 	return plan.Warnings
 }
 
@@ -55,9 +56,9 @@ func TestAPlanSaysWhatPodmanLacks(t *testing.T) {
 		{"4.6.2", container, ".web.container: no machine has Podman 4.9 or later: install it, see docs/host.md."},
 		{"", "-- web.service --\n[Service]\nExecStart=/bin/true", ".."},
 	} {
-		simulate(t, func(w *world) {
+		fakecluster.Run(t, func(w *fakecluster.World) {
 			w.Log(c.version, c.text)
-			w.want(warningsFor(w, map[string]string{"podman": c.version}, c.text), c.want)
+			w.Want(warningsFor(w, map[string]string{"podman": c.version}, c.text), c.want)
 		})
 	}
 }
@@ -72,10 +73,10 @@ func TestAPlanWarnsIfAppArmorBlocksSignals(t *testing.T) {
 		{"blocks-signals", "NoNewPrivileges=true\nPodmanArgs=--security-opt=apparmor=unconfined", ".."},
 		{"", "NoNewPrivileges=true", ".."},
 	} {
-		simulate(t, func(w *world) {
+		fakecluster.Run(t, func(w *fakecluster.World) {
 			w.Log(c.fact, c.settings)
 			facts := map[string]string{"podman": "5.4.2", "apparmor": c.fact}
-			w.want(warningsFor(w, facts, "-- web.container --\n[Container]\nImage=web\n"+c.settings), c.want)
+			w.Want(warningsFor(w, facts, "-- web.container --\n[Container]\nImage=web\n"+c.settings), c.want)
 		})
 	}
 }

@@ -1,4 +1,4 @@
-// Package contract has one test for each edge of the simulation in schedule/deploy. The real thing and its fake both
+// Package contract has one test for each edge of the simulation in package simulation. The real thing and its fake both
 // take that test, so a fake cannot drift away unnoticed.
 package contract
 

@@ -12,7 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/lab/netlab"
 )
 
-// This file has faults in the middle of work. The simulation in schedule/deploy has many more, on fakes.
+// This file has faults in the middle of work. The simulation in package simulation has many more, on fakes.
 
 // engineLeader returns the index of the machine that schedules.
 func (s *site) engineLeader(m *machinelab.Machine) int {
