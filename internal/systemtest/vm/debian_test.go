@@ -52,7 +52,8 @@ func TestDebianRunsTheShopWithItsLimits(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-m", "2048", "-nodefaults", "-display", "none", "-no-reboot",
+	// With -icount, the clock of the guest follows its instructions. So a slow or busy host causes no timeouts in it.
+	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", "-accel", "tcg", "-icount", "shift=0", "-m", "2048", "-nodefaults", "-display", "none", "-no-reboot",
 		"-serial", "stdio", "-drive", "file=disk,format=raw,if=virtio,cache=unsafe", "-nic", "user,restrict=on,model=virtio-net-pci", "-device", "virtio-rng-pci",
 		"-kernel", "root/vmlinuz", "-initrd", "root/initrd.img",
 		"-append", "root=/dev/vda rw quiet panic=-1 net.ifnames=0 systemd.unit=test.service systemd.mask=serial-getty@ttyS0.service "+emulation)
