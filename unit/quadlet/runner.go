@@ -119,10 +119,10 @@ type Runner struct {
 type door = friend.Door[plumbing]
 
 // plumbing has the methods that only the parts of a machine call.
-type plumbing struct{ *Runner }
-
-// Images returns the images of the machine. The result is opaque: packages fleet and node use it.
-func (r *Runner) Images() *images.Store { return r.store }
+type plumbing struct {
+	*Runner
+	*images.Store
+}
 
 var _ interface {
 	unit.Runner
@@ -155,7 +155,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	r.salt = rand.Text()
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	r.store = images.New(cfg.Dir)
-	r.door = friend.NewDoor(plumbing{r})
+	r.door = friend.NewDoor(plumbing{r, r.store})
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}

@@ -92,7 +92,7 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
 	o := podmanhost.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
-	id, err := f.podman.Images().Build(ctx, b, o)
+	id, err := f.images.Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
@@ -129,7 +129,7 @@ func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []str
 			return nil, fmt.Errorf("the loaded base %s is not for %s: add that architecture with fleetctl image load --add", name, b.Arch)
 		}
 		base.IDs = map[string]string{b.Arch: id}
-		if err := f.podman.Images().CopyImage(ctx, base); err != nil {
+		if err := f.images.CopyImage(ctx, base); err != nil {
 			return nil, fmt.Errorf("get the loaded base %s: %w", name, err)
 		}
 		flags = append(flags, prefix+"container-image://"+id)
@@ -154,7 +154,7 @@ func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]s
 // sweepBuilds removes old build caches and records until ctx ends.
 func (f *Set) sweepBuilds(ctx context.Context) error {
 	for ok := f.podman != nil; ok; {
-		if err := f.podman.Images().SweepBuilds(ctx); err != nil && ctx.Err() == nil {
+		if err := f.images.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
 		}
 		f.collectBuilds(ctx)
@@ -186,7 +186,7 @@ func (f *Set) collectBuilds(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	needed := func(ctx context.Context) ([]unit.Image, error) {
-		kept, err := f.cfg.records().KeptImages(ctx, &f.images)
+		kept, err := f.cfg.records().KeptImages(ctx, &f.imageCache)
 		return recordstore.ImagesOf(kept), err
 	}
 	if err := builds.Collect(ctx, f.node.BuildStore, needed); err != nil {

@@ -29,12 +29,12 @@ func (f *Set) Images() http.Handler {
 		case f.podman == nil:
 			http.Error(w, "this machine has no images", http.StatusNotFound)
 		case r.Method != http.MethodPut:
-			f.podman.Images().ServeImage(w, r)
+			f.images.ServeImage(w, r)
 		default:
 			name, id := r.URL.Query().Get("name"), r.URL.Query().Get("id")
-			err := f.podman.Images().CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
+			err := f.images.CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
 			if err == nil {
-				_, err = f.podman.Images().HoldImage(r.Context(), name, id)
+				_, err = f.images.HoldImage(r.Context(), name, id)
 			}
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)) // the copy may have outlasted the server's
 			if err != nil {
@@ -76,7 +76,7 @@ func (f *Set) keepNewImage(ctx context.Context, name, id string, progress io.Wri
 	if f.podman == nil {
 		return unit.Image{}, errors.New("this machine has no Podman")
 	}
-	image, err := f.podman.Images().HoldImage(ctx, name, id)
+	image, err := f.images.HoldImage(ctx, name, id)
 	if err != nil {
 		return image, err
 	}
@@ -88,7 +88,7 @@ func (f *Set) keepNewImage(ctx context.Context, name, id string, progress io.Wri
 
 // hasImage reports whether any machine has the image with an ID.
 func (f *Set) hasImage(ctx context.Context, id string) bool {
-	return f.podman != nil && f.podman.Images().HasImage(ctx, id)
+	return f.podman != nil && f.images.HasImage(ctx, id)
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
@@ -144,7 +144,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	if f.podman == nil || self < 0 {
 		return f.passOn(ctx, slices.DeleteFunc(machines, f.isSelf), archive, o)
 	}
-	images, err := f.podman.Images().LoadImages(ctx, archive)
+	images, err := f.images.LoadImages(ctx, archive)
 	if err != nil {
 		return nil, err
 	}

@@ -53,16 +53,15 @@ func (f *Set) keepImages(ctx context.Context) {
 
 // makeRoom gives up the cache of builds before any image of a release.
 func (f *Set) makeRoom(ctx context.Context) error {
-	store := f.podman.Images()
-	if !store.IsDiskLow() {
+	if !f.images.IsDiskLow() {
 		return nil
 	}
-	return errors.Join(store.SweepBuilds(ctx), store.MakeRoom(ctx))
+	return errors.Join(f.images.SweepBuilds(ctx), f.images.MakeRoom(ctx))
 }
 
 // copyKeptImages gets the images of which this machine is a keeper. A low disk gets none that it may give up again.
 func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
-	kept, err := f.cfg.records().KeptImages(ctx, &f.images)
+	kept, err := f.cfg.records().KeptImages(ctx, &f.imageCache)
 	if len(kept) == 0 || err != nil {
 		return err
 	}
@@ -70,7 +69,6 @@ func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
 	if err != nil {
 		return err
 	}
-	store := f.podman.Images()
 	var spare []string
 	for _, k := range kept {
 		rank := slices.IndexFunc(rankKeepers(machines, k.Image), f.isSelf)
@@ -79,7 +77,7 @@ func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
 		if !isKeeper || !hasKeepers {
 			continue
 		}
-		if spare == nil && store.IsDiskLow() {
+		if spare == nil && f.images.IsDiskLow() {
 			if spare, err = f.spareImages(ctx); err != nil {
 				return errors.Join(failures, err)
 			}
@@ -87,7 +85,7 @@ func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
 		if slices.Contains(spare, k.ID) {
 			continue
 		}
-		err := store.KeepCopy(ctx, k.Image, k.ID)
+		err := f.images.KeepCopy(ctx, k.Image, k.ID)
 		if err != nil && !errors.Is(err, imagearchive.ErrNoSource) { // the unit or the backup that needs it reports that
 			failures = errors.Join(failures, fmt.Errorf("copy %s: %w", k, err))
 		}
@@ -100,7 +98,7 @@ func (f *Set) copyKeptImages(ctx context.Context) (failures error) {
 
 // spareImages returns the IDs of the images that this machine may give up, in that order. The result is not nil.
 func (f *Set) spareImages(ctx context.Context) ([]string, error) {
-	spare, err := f.cfg.records().SpareImages(ctx, &f.images, f.cfg.Machine.ID)
+	spare, err := f.cfg.records().SpareImages(ctx, &f.imageCache, f.cfg.Machine.ID)
 	ids := make([]string, len(spare))
 	for i, k := range spare {
 		ids[i] = k.ID
@@ -110,7 +108,7 @@ func (f *Set) spareImages(ctx context.Context) ([]string, error) {
 
 // reportLostImage records that a full disk has given up an image.
 func (f *Set) reportLostImage(ctx context.Context, id string) {
-	kept, _ := f.cfg.records().KeptImages(ctx, &f.images) // after an error, these are the last known ones
+	kept, _ := f.cfg.records().KeptImages(ctx, &f.imageCache) // after an error, these are the last known ones
 	at := slices.IndexFunc(kept, func(k recordstore.KeptImage) bool { return k.ID == id })
 	if at < 0 {
 		return

@@ -13,6 +13,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"iter"
 	"log/slog"
 	"maps"
@@ -92,7 +93,8 @@ type Set struct {
 
 	containers unit.Containers // Config.Runner, or nil if it runs no containers
 	podman     *quadlet.Runner // Config.Runner, or nil if it has another type
-	images     recordstore.ImageCache
+	images     imageStore      // of podman; nil without it
+	imageCache recordstore.ImageCache
 
 	pool          *pool.Pool // nil without NodeConfig.Pool, as is keeper
 	keeper        *copies.Keeper
@@ -122,6 +124,27 @@ type Agent interface {
 	LastOutdated() time.Time
 	SetTTL(time.Duration)
 	Withdraw(on bool)
+}
+
+// imageStore has the images of this machine.
+type imageStore interface {
+	Build(context.Context, unit.Build, podmanhost.BuildOptions) (id string, _ error)
+	SweepBuilds(context.Context) error
+	LoadImages(ctx context.Context, archive io.Reader) (unit.Images, error)
+	Export(ctx context.Context, id string, save func(dir string) error) error
+
+	HasImage(ctx context.Context, id string) bool
+	HoldImage(ctx context.Context, name, id string) (unit.Image, error)
+	CopyImage(context.Context, unit.Image) error
+	KeepCopy(ctx context.Context, image unit.Image, id string) error
+	ServeImage(http.ResponseWriter, *http.Request)
+	IsDiskLow() bool
+	MakeRoom(context.Context) error
+
+	UsePeers(urls func(context.Context) ([]string, error), client *http.Client)
+	UseBackups(read func(ctx context.Context, id string, load func(io.Reader) error) error)
+	UseSpares(spares func(context.Context) ([]string, error), lost func(context.Context, string))
+	ReportMends(func(context.Context, string, error))
 }
 
 // Open creates the parts. It starts none of them, and does not use the store.
@@ -160,13 +183,14 @@ func (f *Set) open(ctx context.Context) (err error) {
 	f.containers, _ = cfg.Runner.(unit.Containers)
 	f.podman, _ = cfg.Runner.(*quadlet.Runner)
 	if f.podman != nil {
-		f.podman.Images().UseSpares(f.spareImages, f.reportLostImage)
-		f.podman.Images().ReportMends(f.reportMendedImage)
+		f.images = friend.Of(f.podman)
+		f.images.UseSpares(f.spareImages, f.reportLostImage)
+		f.images.ReportMends(f.reportMendedImage)
 	}
 	if f.node.ShareImages {
 		f.peers = &http.Client{Transport: transport}
 		if f.podman != nil {
-			f.podman.Images().UsePeers(f.peerURLs, f.peers)
+			f.images.UsePeers(f.peerURLs, f.peers)
 		}
 	}
 	f.copier = transfer.New((*recordstore.Registry)(reg), cfg.Runner, cfg.Machine.ID, transport)

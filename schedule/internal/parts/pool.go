@@ -49,7 +49,7 @@ func (f *Set) openPool(ctx context.Context, transport http.RoundTripper) error {
 			return r
 		},
 	})
-	f.podman.Images().UseBackups(f.keeper.ReadImage)
+	f.images.UseBackups(f.keeper.ReadImage)
 	f.node.Agent.Facts = func(ctx context.Context) map[string]string {
 		facts := maps.Collect(maps.All(cfg.Machine.Facts))
 		if nodeFacts != nil {
@@ -109,7 +109,7 @@ func (f *Set) RunPool(ctx context.Context, ready func() error) {
 		}
 	})
 	store := copies.Store{Dir: filepath.Join(f.node.Pool.CacheDir, "store"), Write: f.node.Pool.WriteStore, Version: f.node.Pool.StoreVersion}
-	store.ExportImage = f.podman.Images().Export
+	store.ExportImage = f.images.Export
 	if wait.Until(ctx, ready) == nil {
 		_ = wait.Until(ctx, func() error { return f.keeper.Run(ctx, store) }) // the agent logs an outage of the store
 	}
