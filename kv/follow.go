@@ -22,6 +22,8 @@ const retryInterval = time.Second
 //		use(dir.Nodes)
 //	}
 //
+// The nodes include names that begin with an underscore, see [Hidden].
+//
 // After an error Follow waits a second and reads the key again. If it has missed changes
 // because the history was cleared, it yields no error and reads the key again immediately.
 //
@@ -55,7 +57,7 @@ func readState(ctx context.Context, store Store, key string, index uint64) (Even
 	var err error
 	// Try a cheap local read first. If the member lags behind index, repeat it as a quorum read.
 	for _, quorum := range []bool{false, true} {
-		ev, err = store.Get(ctx, key, GetOptions{Recursive: true, Sorted: true, Quorum: quorum})
+		ev, err = store.Get(ctx, key, GetOptions{Recursive: true, Sorted: true, Hidden: true, Quorum: quorum})
 		if missing, ok := errors.AsType[*Error](err); ok && missing.Code == CodeKeyNotFound {
 			ev, err = Event{Node: Node{Key: Clean(key)}, Index: missing.Index}, nil
 		}
@@ -71,7 +73,7 @@ func readState(ctx context.Context, store Store, key string, index uint64) (Even
 func waitForChange(ctx context.Context, store Store, key string, after uint64) (uint64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	w, err := store.Watch(ctx, key, WatchOptions{Recursive: true, From: after + 1})
+	w, err := store.Watch(ctx, key, WatchOptions{Recursive: true, Hidden: true, From: after + 1})
 	if err != nil {
 		return after, err
 	}

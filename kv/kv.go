@@ -116,6 +116,8 @@ type GetOptions struct {
 	Recursive bool
 	// Sorted orders children by key, bytewise. Otherwise their order is undefined.
 	Sorted bool
+	// Hidden also lists the names that begin with an underscore, see [Hidden].
+	Hidden bool
 	// Quorum makes the read linearizable. Without Quorum a lagging member may
 	// return an old state, but the read works without a leader.
 	Quorum bool
@@ -162,6 +164,8 @@ type WatchOptions struct {
 	// Recursive also delivers changes of the keys below the watched key. It omits hidden
 	// keys and everything below them: a watch of /a omits /a/_b and /a/_b/c. See [Hidden].
 	Recursive bool
+	// Hidden also delivers the changes of these keys, as in GetOptions.
+	Hidden bool
 	// From is the index at which the watch starts; zero means the next change. If From
 	// is in the past, the watch first delivers the changes since then from the history.
 	// It fails with ErrHistoryCleared if the history no longer contains them all.

@@ -25,7 +25,8 @@ func Parent(key string) string {
 func Base(key string) string { return key[strings.LastIndexByte(key, '/')+1:] }
 
 // Hidden reports whether the last segment of the key begins with an underscore.
-// Listings of its directory omit such a key.
+// Listings and watches of its directory omit such a key, unless they have the option Hidden. The root omits
+// it in any case, because servers and daemons keep their own keys there. etcd 3.4 ignores the option.
 func Hidden(key string) bool { return strings.HasPrefix(Base(key), "_") }
 
 // Below reports whether key is equal to dir or below dir. Both keys must be clean.

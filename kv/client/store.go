@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,11 +11,19 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/strakeproject/strake/kv"
 )
 
 var _ kv.Store = (*Client)(nil)
+
+// errNotText refuses what etcd would return with other bytes.
+var errNotText = &kv.Error{Code: kv.CodeInvalidField, Cause: "the v2 API carries only UTF-8: encode the bytes, or use the v3 API"}
+
+// ErrNoV2 means that the server does not have the v2 API. The request has changed nothing. Package kv/etcdv3 has a
+// kv.Store for such a server.
+var ErrNoV2 = errors.New("the server has no v2 API: etcd 3.4 and 3.5 need --enable-v2, and etcd 3.6 has removed it")
 
 // Get implements kv.Store.
 func (c *Client) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Event, error) {
@@ -23,6 +32,7 @@ func (c *Client) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Ev
 		"sorted":    {strconv.FormatBool(opts.Sorted)},
 		"quorum":    {strconv.FormatBool(opts.Quorum || c.cfg.Quorum)},
 	}
+	setTrue(q, "hidden", opts.Hidden)
 	return c.do(ctx, "get", request{method: http.MethodGet, query: q}, key)
 }
 
@@ -86,6 +96,10 @@ func (c *Client) CompareAndDelete(ctx context.Context, key string, cond kv.Condi
 }
 
 func (c *Client) do(ctx context.Context, op string, req request, key string) (kv.Event, error) {
+	isStored := req.method == http.MethodPut || req.method == http.MethodPost
+	if isStored && !(utf8.ValidString(key) && utf8.ValidString(req.form.Get("value"))) {
+		return kv.Event{}, fmt.Errorf("%s %q: %w", op, key, errNotText)
+	}
 	req.path = keyPath(key)
 	resp, err := c.send(ctx, req)
 	if err != nil {
@@ -101,7 +115,7 @@ func (c *Client) do(ctx context.Context, op string, req request, key string) (kv
 		}
 		return ev, nil
 	}
-	err = decodeError(resp)
+	err = decodeKeyError(resp)
 	if req.write() && resp.status >= 500 {
 		if e, ok := errors.AsType[*kv.Error](err); ok {
 			e.Err = kv.ErrOutcomeUnknown
@@ -177,12 +191,15 @@ type nodeJSON struct {
 	Nodes         []nodeJSON `json:"nodes"`
 	ModifiedIndex uint64     `json:"modifiedIndex"`
 	CreatedIndex  uint64     `json:"createdIndex"`
+	// Strake adds these fields for a key or a value that is not UTF-8.
+	ExactKey   []byte `json:"keyBase64"`
+	ExactValue []byte `json:"valueBase64"`
 }
 
 func (n *nodeJSON) node() kv.Node {
 	out := kv.Node{
-		Key:           kv.Clean(n.Key),
-		Value:         n.Value,
+		Key:           kv.Clean(cmp.Or(string(n.ExactKey), n.Key)),
+		Value:         cmp.Or(string(n.ExactValue), n.Value),
 		Dir:           n.Dir,
 		CreatedIndex:  n.CreatedIndex,
 		ModifiedIndex: n.ModifiedIndex,
@@ -209,6 +226,15 @@ func decodeEvent(b []byte, index uint64) (kv.Event, error) {
 		ev.PrevNode = &prev
 	}
 	return ev, nil
+}
+
+// decodeKeyError is decodeError for a request about a key. A missing key has an error code.
+func decodeKeyError(resp *response) error {
+	err := decodeError(resp)
+	if status, ok := errors.AsType[*StatusError](err); ok && status.Status == http.StatusNotFound {
+		return fmt.Errorf("%w: %w", err, ErrNoV2)
+	}
+	return err
 }
 
 // decodeError returns the error of a failed request: a *kv.Error if the response contains an

@@ -12,12 +12,12 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/hidden"
 )
 
 // The backoff between polls that end early without an event doubles from minPause to maxPause.
@@ -48,6 +48,7 @@ type watcher struct {
 	client    *Client
 	key       string
 	recursive bool
+	hidden    bool
 	began     uint64 // store index when the watch began
 	next      uint64 // index of the first event that the next poll may return
 	poll      *streamBody
@@ -70,7 +71,7 @@ type emptyPoll struct {
 // reconnects after each failure until its context ends.
 func (c *Client) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv.Watch, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	w := &watcher{client: c, key: kv.Clean(key), recursive: opts.Recursive, next: opts.From}
+	w := &watcher{client: c, key: kv.Clean(key), recursive: opts.Recursive, hidden: opts.Hidden, next: opts.From}
 	if err := w.open(ctx); err != nil {
 		cancel()
 		return nil, fmt.Errorf("watch %s: %w", key, err)
@@ -195,8 +196,7 @@ func (w *watcher) matches(ev *kv.Event) bool {
 	case !w.recursive || !kv.Below(key, w.key):
 		return false
 	}
-	below := strings.TrimPrefix(key, w.key)
-	return !strings.Contains("/"+below, "/_")
+	return !hidden.Omits(w.key, key, w.hidden)
 }
 
 // reopen starts the next poll, and retries until it succeeds. It returns an error if the
@@ -228,6 +228,7 @@ func (w *watcher) reopen(ctx context.Context) error {
 // open starts a poll.
 func (w *watcher) open(ctx context.Context) error {
 	q := url.Values{"wait": {"true"}, "recursive": {strconv.FormatBool(w.recursive)}}
+	setTrue(q, "hidden", w.hidden)
 	w.renewal = w.client.timeouts.Load().watchRenewal
 	q.Set("progress", strconv.FormatInt(w.renewal.Milliseconds()*4/5, 10))
 	if w.next > 0 {
@@ -238,7 +239,7 @@ func (w *watcher) open(ctx context.Context) error {
 		return err
 	}
 	if resp.stream == nil {
-		return decodeError(resp)
+		return decodeKeyError(resp)
 	}
 	w.poll, w.polled = resp.stream, storeIndex(resp.header)
 	w.events, w.streams, w.opened = json.NewDecoder(w.poll), false, time.Now()

@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"encoding/base64"
+	"fmt"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -59,14 +61,14 @@ func appendNodeHead(b []byte, n *kv.Node, now time.Time, withValue bool) []byte 
 	if n.Key != "/" {
 		b = append(b, `"key":`...)
 		b = appendString(b, n.Key)
-		b = append(b, ',')
+		b = appendExact(append(b, ','), "keyBase64", n.Key)
 	}
 	if n.Dir {
 		b = append(b, `"dir":true,`...)
 	} else if withValue {
 		b = append(b, `"value":`...)
 		b = appendString(b, n.Value)
-		b = append(b, ',')
+		b = appendExact(append(b, ','), "valueBase64", n.Value)
 	}
 	if !n.Expiration.IsZero() {
 		b = append(b, `"expiration":"`...)
@@ -79,6 +81,14 @@ func appendNodeHead(b []byte, n *kv.Node, now time.Time, withValue bool) []byte 
 		}
 	}
 	return b
+}
+
+// appendExact appends a field with the bytes of a text that JSON cannot carry. etcd has no such field.
+func appendExact(b []byte, field, text string) []byte {
+	if utf8.ValidString(text) {
+		return b
+	}
+	return fmt.Appendf(b, `"%s":"%s",`, field, base64.StdEncoding.EncodeToString([]byte(text)))
 }
 
 // appendNodeTail appends the fields after the children.

@@ -154,6 +154,7 @@ func do(ctx context.Context, s kv.Store, method, key string, q *params) (operati
 	}
 	ev, err := s.Get(ctx, key, kv.GetOptions{
 		Recursive: q.recursive,
+		Hidden:    q.hidden,
 		Sorted:    q.sorted,
 		Quorum:    q.quorum && method == http.MethodGet,
 	})
@@ -267,7 +268,7 @@ func (a *API) serveWatch(ctx, shutdown context.Context, w fastpath.ResponseWrite
 		a.serveProgress(ctx, w, &copied, key)
 		return
 	}
-	watch, err := a.cfg.Store.Watch(ctx, key, kv.WatchOptions{Recursive: q.recursive, From: q.waitIndex})
+	watch, err := a.cfg.Store.Watch(ctx, key, kv.WatchOptions{Recursive: q.recursive, Hidden: q.hidden, From: q.waitIndex})
 	if err != nil {
 		a.writeError(ctx, w, r, err)
 		return
@@ -323,7 +324,7 @@ func (a *API) serveList(ctx context.Context, w fastpath.ResponseWriter, r *keyRe
 	defer a.freeBuffer(buf)
 	l := &listing{api: a, w: w, b: (*buf)[:0]}
 	q := &r.params
-	opts := kv.GetOptions{Recursive: q.recursive, Sorted: q.sorted, Quorum: q.quorum && r.method == http.MethodGet}
+	opts := kv.GetOptions{Recursive: q.recursive, Hidden: q.hidden, Sorted: q.sorted, Quorum: q.quorum && r.method == http.MethodGet}
 	err := l.run(ctx, store, key, opts)
 	op := opGet
 	if q.recursive {

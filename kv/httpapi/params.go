@@ -38,13 +38,14 @@ const (
 	value
 	lease
 	progress
+	hidden
 	numParams
 )
 
 var paramNames = [numParams]string{
 	"prevIndex", "waitIndex", "recursive", "sorted", "wait", "dir", "quorum",
 	"stream", "prevValue", "noValueOnSuccess", "ttl", "prevExist", "refresh",
-	"value", "lease", "progress",
+	"value", "lease", "progress", "hidden",
 }
 
 // form has the first value of each known parameter.
@@ -56,7 +57,7 @@ type form struct {
 // params has the decoded parameters of a request for a key.
 type params struct {
 	recursive, sorted, wait, dir, quorum, stream bool
-	noValueOnSuccess, refresh                    bool
+	noValueOnSuccess, refresh, hidden            bool
 
 	prevIndex, waitIndex uint64 // 0 if missing
 	prevValue, value     string // empty if missing
@@ -135,6 +136,7 @@ func (f *form) check(method string) (params, error) {
 		dir:       c.bool(dir),
 		quorum:    c.bool(quorum),
 		stream:    c.bool(stream),
+		hidden:    c.bool(hidden),
 	}
 	if q.wait && method != http.MethodGet {
 		c.fail(kv.CodeInvalidField, `"wait" can only be used with GET requests`)

@@ -23,7 +23,7 @@ import (
 // quiet watch still works.
 func (a *API) serveProgress(ctx context.Context, w fastpath.ResponseWriter, r *keyRequest, key string) {
 	defer w.SetTimeout(a.cfg.WriteTimeout) // for the end of the body
-	opts := kv.WatchOptions{Recursive: r.params.recursive, From: r.params.waitIndex}
+	opts := kv.WatchOptions{Recursive: r.params.recursive, Hidden: r.params.hidden, From: r.params.waitIndex}
 	for first := true; ctx.Err() == nil; {
 		// The end of a watch tells how far it has come.
 		period, cancel := context.WithTimeout(ctx, beat.UntilBeat(r.params.progress))

@@ -403,6 +403,9 @@ func mustSet(t *testing.T, s kv.Store, key string) {
 	}
 }
 
+// exactFields matches the fields that etcd lacks. The transcripts hold for both servers, and package etcdv3 tests these fields.
+var exactFields = regexp.MustCompile(`"(key|value)Base64":"[^"]*",`)
+
 // TestTranscripts runs the transcripts in synctest bubbles, whose time starts on 2000-01-01.
 func TestTranscripts(t *testing.T) {
 	for _, dir := range []string{"testdata/keys", "testdata/admin", "testdata/ours"} {
@@ -410,7 +413,9 @@ func TestTranscripts(t *testing.T) {
 			eachServer(t, func(t *testing.T, f serverKind) {
 				s := localScript(t, f, configFor(path))
 				defer s.close()
-				datadriven.RunTest(t, path, s.run)
+				datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+					return exactFields.ReplaceAllString(s.run(t, d), "")
+				})
 			})
 		})
 	}

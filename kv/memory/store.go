@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/hidden"
 )
 
 // Store is a kv.Store in memory. A change gets the next index and goes through these steps:
@@ -105,7 +106,7 @@ func (s *Store) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Eve
 		if err != nil {
 			return kv.Event{}, err
 		}
-		return kv.Event{Action: kv.ActionGet, Node: n.list(opts.Recursive), Index: s.index}, nil
+		return kv.Event{Action: kv.ActionGet, Node: n.list(opts), Index: s.index}, nil
 	})
 }
 
@@ -413,15 +414,15 @@ func childKey(dir, key string) string {
 	return key[:begin+len(name)]
 }
 
-// list returns a node with its children, or with all nodes below it. It omits hidden children.
-func (n *node) list(recursive bool) kv.Node {
+// list returns a node with its children, or with all nodes below it.
+func (n *node) list(opts kv.GetOptions) kv.Node {
 	listed := n.shown()
 	for _, key := range slices.Sorted(maps.Keys(n.children)) {
 		child := n.children[key]
 		switch {
-		case kv.Hidden(key):
-		case recursive:
-			listed.Nodes = append(listed.Nodes, child.list(true))
+		case hidden.Omits(n.Key, key, opts.Hidden):
+		case opts.Recursive:
+			listed.Nodes = append(listed.Nodes, child.list(opts))
 		default:
 			listed.Nodes = append(listed.Nodes, child.shown())
 		}

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/hidden"
 )
 
 // change is an event with the details that decide which watches match.
@@ -22,6 +22,7 @@ type change struct {
 type watcher struct {
 	key       string
 	recursive bool
+	hidden    bool
 	from      uint64        // index of the first change that can match
 	wake      chan struct{} // capacity 1; receives an item when queue or Store.closed has changed
 	queue     []kv.Event    // events to deliver; guarded by Store.mu
@@ -87,8 +88,7 @@ func (w *watcher) matches(c change) bool {
 	case c.removed != nil && kv.Below(w.key, key):
 		return c.removed.nearest(w.key).Key == w.key
 	default:
-		below := strings.TrimPrefix(key, strings.TrimSuffix(w.key, "/"))
-		return w.recursive && kv.Below(key, w.key) && !strings.Contains(below, "/_")
+		return w.recursive && kv.Below(key, w.key) && !hidden.Omits(w.key, key, w.hidden)
 	}
 }
 
@@ -103,7 +103,7 @@ func (w *watcher) matchesPast(ev kv.Event) bool {
 
 // Watch implements kv.Store.
 func (s *Store) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv.Watch, error) {
-	w := &watcher{key: kv.Clean(key), recursive: opts.Recursive, from: opts.From, wake: make(chan struct{}, 1)}
+	w := &watcher{key: kv.Clean(key), recursive: opts.Recursive, hidden: opts.Hidden, from: opts.From, wake: make(chan struct{}, 1)}
 	began, err := s.do(ctx, func() (kv.Event, error) {
 		w.from = cmp.Or(w.from, s.index+1)
 		if w.from < s.oldest() {

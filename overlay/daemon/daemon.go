@@ -243,7 +243,8 @@ func networkNames(ctx context.Context, store kv.Store, prefix string) iter.Seq2[
 		for dir, err := range kv.Follow(ctx, store, cmp.Or(prefix, overlay.DefaultPrefix)) {
 			var names []string
 			for _, network := range dir.Nodes {
-				if slices.ContainsFunc(network.Nodes, func(n kv.Node) bool { return kv.Base(n.Key) == "config" }) {
+				hasConfig := slices.ContainsFunc(network.Nodes, func(n kv.Node) bool { return kv.Base(n.Key) == "config" })
+				if hasConfig && !kv.Hidden(network.Key) {
 					names = append(names, kv.Base(network.Key))
 				}
 			}

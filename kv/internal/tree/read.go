@@ -33,7 +33,7 @@ func (t *Tree) Get(key string, opts kv.GetOptions) (kv.Event, error) {
 	}
 	snap := db.NewSnapshot()
 	defer snap.Close()
-	return getFromSnapshot(snap, key, index, t.wallOffset.Load(), opts.Recursive)
+	return getFromSnapshot(snap, key, index, t.wallOffset.Load(), opts)
 }
 
 // readFile is the fast path of Get and List: a file takes a single lookup and so needs no
@@ -56,7 +56,7 @@ func (t *Tree) readFile(db *state.DB, key string) (*record, error) {
 }
 
 // getFromSnapshot is Get on a snapshot that is at least as new as index.
-func getFromSnapshot(r pebble.Reader, key string, index uint64, wallOffset int64, recursive bool) (kv.Event, error) {
+func getFromSnapshot(r pebble.Reader, key string, index uint64, wallOffset int64, opts kv.GetOptions) (kv.Event, error) {
 	node := kv.Node{Key: "/", Dir: true}
 	if key != "/" {
 		rec, err := readRecord(r, key)
@@ -72,7 +72,7 @@ func getFromSnapshot(r pebble.Reader, key string, index uint64, wallOffset int64
 	if !node.Dir {
 		return getEvent(node, index), nil
 	}
-	l := lister{recursive: recursive, wallOffset: wallOffset}
+	l := lister{recursive: opts.Recursive, hidden: opts.Hidden, wallOffset: wallOffset}
 	if err := l.run(r, key); err != nil {
 		return kv.Event{}, fmt.Errorf("tree: list %q: %w", key, err)
 	}
@@ -88,6 +88,7 @@ func getEvent(node kv.Node, index uint64) kv.Event {
 // between a directory and its children: "/a", "/a-b", "/a/c".
 type lister struct {
 	recursive  bool
+	hidden     bool
 	wallOffset int64 // state.Meta.WallOffset
 	it         *pebble.Iterator
 	nodes      []kv.Node
@@ -118,7 +119,7 @@ func (l *lister) list(prefix []byte) ([]kv.Node, error) {
 		rest := k[len(prefix):]
 		slash := bytes.IndexByte(rest, '/')
 		switch {
-		case len(rest) > 0 && rest[0] == '_':
+		case omitsChild(prefix, rest, l.hidden):
 			l.it.SeekGE(append(bytes.Clone(prefix), '_'+1))
 		case slash < 0:
 			key := string(k[1:])
@@ -181,7 +182,7 @@ func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each fu
 	if err := each(st.Index, top); err != nil || !top.Dir {
 		return err
 	}
-	w := walker{ctx: ctx, recursive: opts.Recursive, wallOffset: st.WallOffset, each: func(n kv.Node) error { return each(st.Index, n) }}
+	w := walker{ctx: ctx, recursive: opts.Recursive, hidden: opts.Hidden, wallOffset: st.WallOffset, each: func(n kv.Node) error { return each(st.Index, n) }}
 	return w.run(snap, key)
 }
 
@@ -208,6 +209,7 @@ func topNode(r pebble.Reader, key string, st state.Meta) (kv.Node, error) {
 type walker struct {
 	ctx        context.Context
 	recursive  bool
+	hidden     bool
 	wallOffset int64 // state.Meta.WallOffset
 	each       func(kv.Node) error
 	it         *pebble.Iterator
@@ -238,7 +240,7 @@ func (w *walker) list(prefix []byte) error {
 		k := w.it.Key()
 		rest := k[len(prefix):]
 		switch slash := bytes.IndexByte(rest, '/'); {
-		case len(rest) > 0 && rest[0] == '_':
+		case omitsChild(prefix, rest, w.hidden):
 			w.it.SeekGE(append(bytes.Clone(prefix), '_'+1))
 		case slash >= 0: // below a child: already listed, or not recursive
 			w.it.SeekGE(append(bytes.Clone(k[:len(prefix)+slash]), '/'+1))
@@ -283,4 +285,10 @@ func (w *walker) child(key string) error {
 	}
 	w.it.SeekGE(next)
 	return nil
+}
+
+// omitsChild is hidden.Omits for a key of the database. The prefix is that of its directory, and has a tag and a slash at least.
+func omitsChild(prefix, rest []byte, isAsked bool) bool {
+	isRoot := len(prefix) == 2
+	return len(rest) > 0 && rest[0] == '_' && (isRoot || !isAsked)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/hidden"
 )
 
 // A watcher is the state of one watch. Its cursor, w.next, is the index of the next event to
@@ -23,6 +24,7 @@ import (
 type watcher struct {
 	key       string
 	recursive bool
+	hidden    bool
 	liveFrom  uint64        // the first index published after the watch began
 	wake      chan struct{} // capacity 1; signaled when the watcher is no longer idle
 
@@ -43,7 +45,7 @@ const maxFetch = 512
 //
 // A watch of key W yields the events that happen after the call
 //   - to W;
-//   - below W, if the watch is recursive and no segment below W begins with an underscore;
+//   - below W, if the watch is recursive and does not omit the key as hidden;
 //   - to a directory above W, if the event removed that directory while W existed.
 //
 // For events before the call, the rules are those of etcd 3.4: underscores hide nothing,
@@ -54,7 +56,7 @@ func (t *Tree) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv
 		return nil, err
 	}
 	w := &watcher{
-		key: kv.Clean(key), recursive: opts.Recursive, next: opts.From,
+		key: kv.Clean(key), recursive: opts.Recursive, hidden: opts.Hidden, next: opts.From,
 		wake: make(chan struct{}, 1),
 	}
 	index, err := t.hub.register(w)
@@ -160,7 +162,7 @@ func (w *watcher) matches(ev *event, removedAt []uint64) bool {
 	case key == w.key:
 		return true
 	case w.recursive && kv.Below(key, w.key):
-		return ev.Index < w.liveFrom || !hiddenBelow(key, w.key)
+		return ev.Index < w.liveFrom || !hidden.Omits(w.key, key, w.hidden)
 	case ev.Index < w.liveFrom:
 		return removesDir(ev) && kv.Below(w.key, key)
 	default:
@@ -171,11 +173,6 @@ func (w *watcher) matches(ev *event, removedAt []uint64) bool {
 // removesDir reports whether the event removed a directory.
 func removesDir(ev *event) bool {
 	return ev.Node.Dir && (ev.Action == kv.ActionDelete || ev.Action == kv.ActionExpire)
-}
-
-// hiddenBelow reports whether a segment of key after dir begins with an underscore.
-func hiddenBelow(key, dir string) bool {
-	return strings.Contains(key[len(dirPrefix(dir))-1:], "/_")
 }
 
 // The hub delivers events to watchers.
@@ -460,7 +457,7 @@ func (h *hub) wakeWatchers(ev *event) {
 	node, rest := h.root, ev.Node.Key[1:]
 	for depth := 0; node != nil; depth++ {
 		for w := range node.watchers {
-			if depth == n || w.recursive && depth >= lastHidden {
+			if depth == n || w.recursive && (w.hidden || depth >= lastHidden) {
 				h.wakeAt(w, ev.Index)
 			}
 		}
