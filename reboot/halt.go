@@ -32,7 +32,7 @@ func (h Halt) String() string { return strings.TrimPrefix(h.Holder+": "+h.Reason
 var ErrHalted = errors.New("reboots are halted")
 
 const (
-	haltKey    = root + "/_halt"
+	haltKey    = Dir + "/_halt"
 	haltHolder = "reboots-halted"
 )
 

@@ -66,9 +66,10 @@ type FullError struct {
 // Error returns the text of locksmith.
 func (e *FullError) Error() string { return "semaphore is at " + strconv.Itoa(e.Free) }
 
-const (
-	root = "/coreos.com/updateengine/rebootlock"
+// Dir is the directory of the store that has the semaphores and the halt.
+const Dir = "/coreos.com/updateengine/rebootlock"
 
+const (
 	// requestTimeout limits each request, because the store may accept a connection and
 	// never respond.
 	requestTimeout = 30 * time.Second
@@ -85,21 +86,21 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 		return nil, fmt.Errorf("reboot semaphore: TTL %v is less than a second", cfg.TTL)
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger, haltOnFailure: cfg.HaltOnFailure, workload: cfg.Workload}
+	s := &Semaphore{store: cfg.Store, key: kv.Join(Dir, "semaphore"), ttl: cfg.TTL, log: cfg.Logger, haltOnFailure: cfg.HaltOnFailure, workload: cfg.Workload}
 	s.door = friend.NewDoor(plumbing{s})
 	switch cfg.Group {
 	case "":
 	case ".", "..": // special in a path, and QueryEscape does not change them
 		return nil, fmt.Errorf("reboot group %q: not a name", cfg.Group)
 	default:
-		s.key = kv.Join(root, "groups", url.QueryEscape(cfg.Group), "semaphore")
+		s.key = kv.Join(Dir, "groups", url.QueryEscape(cfg.Group), "semaphore")
 	}
 	return s, nil
 }
 
 // Groups returns the names of the groups that have a semaphore, beginning with the default group "".
 func Groups(ctx context.Context, store kv.Store) ([]string, error) {
-	ev, err := get(ctx, store, kv.Join(root, "groups"))
+	ev, err := get(ctx, store, kv.Join(Dir, "groups"))
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return nil, fmt.Errorf("list reboot groups: %w", err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/etcdv3"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
@@ -29,6 +30,7 @@ type globals struct {
 	EtcdEndpoints          string `env:"FLANNELD_ETCD_ENDPOINTS" default:"http://127.0.0.1:4001,http://127.0.0.1:2379" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
 	EtcdPrefix             string `env:"FLANNELD_ETCD_PREFIX" default:"/coreos.com/network" placeholder:"KEY" help:"Directory of the network in etcd."`
 	storeflags.Credentials `set:"program=FLANNELD"`
+	storeflags.API         `set:"program=FLANNELD"`
 	SubnetFile             string `short:"f" env:"FLANNELD_SUBNET_FILE" default:"/run/flannel/subnet.env" help:"File for the container runtime."`
 	SubnetDir              string `env:"FLANNELD_SUBNET_DIR" default:"/run/flannel/networks" help:"Directory with such a file for each of --networks."`
 }
@@ -37,8 +39,13 @@ type globals struct {
 func (f *globals) statusSocket() string { return "@flanneld" + kv.Clean(f.EtcdPrefix) }
 
 // open returns the client of the store.
-func (f *globals) open(log *slog.Logger) (*client.Client, error) {
-	return f.Client(client.Config{Endpoints: strings.Split(f.EtcdEndpoints, ","), Logger: log})
+func (f *globals) open(log *slog.Logger) (*etcdv3.Chooser, error) {
+	cfg := etcdv3.Config{Dir: f.EtcdPrefix, Marker: "subnets", API: etcdv3.API(f.EtcdAPI)}
+	cfg.Client = client.Config{Endpoints: strings.Split(f.EtcdEndpoints, ","), Logger: log}
+	if err := f.AddTo(&cfg.Client); err != nil {
+		return nil, err
+	}
+	return etcdv3.Choose(cfg)
 }
 
 // runCmd has the flags of the daemon.

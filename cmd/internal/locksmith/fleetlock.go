@@ -13,7 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/internal/net/sockets"
-	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/etcdv3"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/schedule/api"
@@ -84,7 +84,7 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 }
 
 // guard protects the units of fleet, and the members of etcd whose peer URL has the address of a machine.
-func guard(store *client.Client, overview func(context.Context) (record.Overview, error)) *api.RebootGuard {
+func guard(store *etcdv3.Chooser, overview func(context.Context) (record.Overview, error)) *api.RebootGuard {
 	return &api.RebootGuard{Overview: overview, Alias: fleetlock.ZincatiID, Members: func(ctx context.Context) (all []netip.Addr, err error) {
 		members, err := store.Members(ctx)
 		for _, m := range members {

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
 	"github.com/strakeproject/strake/internal/host/machineid"
 	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/etcdv3"
 	"github.com/strakeproject/strake/reboot"
 )
 
@@ -33,6 +34,7 @@ type globals struct {
 	Debug    bool     `help:"Log debug messages."`
 	Endpoint []string `default:"http://127.0.0.1:2379,http://127.0.0.1:4001" help:"URLs of etcd, separated by commas."`
 	storeflags.Credentials
+	storeflags.API
 	Group   string `help:"Group of machines with a semaphore of its own."`
 	Version bool   `env:"-" help:"Print the version."`
 }
@@ -42,8 +44,13 @@ func (g *globals) logger() *slog.Logger {
 }
 
 // store returns the client of etcd. Its connections end with the process.
-func (g *globals) store() (*client.Client, error) {
-	c, err := g.Client(client.Config{Endpoints: strings.Fields(strings.Join(g.Endpoint, " "))})
+func (g *globals) store() (*etcdv3.Chooser, error) {
+	cfg := etcdv3.Config{Dir: reboot.Dir, API: etcdv3.API(g.EtcdAPI)}
+	cfg.Client.Endpoints = strings.Fields(strings.Join(g.Endpoint, " "))
+	if err := g.AddTo(&cfg.Client); err != nil {
+		return nil, failed("initializing etcd client", err)
+	}
+	c, err := etcdv3.Choose(cfg)
 	return c, failed("initializing etcd client", err)
 }
 

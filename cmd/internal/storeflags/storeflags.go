@@ -14,12 +14,23 @@ type Credentials struct {
 	EtcdUsername string `env:"${program}_ETCD_USERNAME" placeholder:"NAME" help:"User name for etcd."`
 }
 
-// Client returns a client with cfg and the credentials.
+// Client returns a client of the v2 API with cfg and the credentials.
 func (c Credentials) Client(cfg client.Config) (*client.Client, error) {
-	tls, err := client.TLSFiles{CertFile: c.EtcdCertfile, KeyFile: c.EtcdKeyfile, CAFile: c.EtcdCafile}.Config()
-	if err != nil {
+	if err := c.AddTo(&cfg); err != nil {
 		return nil, err
 	}
-	cfg.TLS, cfg.Username, cfg.Password = tls, c.EtcdUsername, c.EtcdPassword
 	return client.New(cfg)
+}
+
+// AddTo sets the user and TLS.
+func (c Credentials) AddTo(cfg *client.Config) (err error) {
+	cfg.Username = c.EtcdUsername
+	cfg.Password = c.EtcdPassword
+	cfg.TLS, err = client.TLSFiles{CertFile: c.EtcdCertfile, KeyFile: c.EtcdKeyfile, CAFile: c.EtcdCafile}.Config()
+	return err
+}
+
+// API is embedded like Credentials, in a program that works with both APIs.
+type API struct {
+	EtcdAPI string `name:"etcd-api" env:"${program}_ETCD_API" enum:",v2,v3" default:"" placeholder:"v2|v3" help:"API of etcd. Default: the one that has the keys."`
 }
