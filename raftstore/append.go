@@ -541,7 +541,7 @@ func (n *Node) compact(due bool, shrunk chan struct{}) (flushed bool, err error)
 	durable := n.snapshotter.Durable()
 	waiting := n.raftLog.bytesAfter(durable)
 	if waiting > n.cfg.FlushBytes || due && waiting > 0 || shrunk != nil {
-		if err := n.snapshotter.Flush(n.ctx); err != nil {
+		if err := n.snapshotter.Flush(n.saving.addTo(n.ctx)); err != nil {
 			return false, fmt.Errorf("raftstore: flush state: %w", err)
 		}
 		flushed = true

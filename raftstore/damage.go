@@ -158,7 +158,7 @@ func (n *Node) verifyLog(ctx context.Context) error {
 // checkpoint writes a copy of the state to dir, and verifies it. Damage in the copy is damage in the state.
 func (n *Node) checkpoint(ctx context.Context, dir string) (Position, error) {
 	installed := n.counters.snapshotsIn.Load()
-	pos, err := n.snapshotter.Checkpoint(ctx, dir)
+	pos, err := n.snapshotter.Checkpoint(n.saving.addTo(ctx), dir)
 	if err == nil {
 		err = n.cfg.verify(ctx, dir)
 	}

@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,23 +28,41 @@ import (
 // mutex, and lock the mutex in the three functions too.
 //
 // The state is saved to a file on Config.FS, after every Config.FlushBytes of the log and when the
-// node stops. No command is applied while save runs, so save should be fast.
+// node stops. Commands wait while save runs. That causes no election, unless save takes ten minutes.
+// To spare them the wait, see [InMemoryWithCopy].
 func InMemory(apply func(Command) []byte, save func(io.Writer) error, load func(io.Reader) error) Snapshotter {
-	return &inMemory{apply: apply, save: save, load: load, files: durable.OS()}
+	s := &inMemory{apply: apply, load: load, files: durable.OS()}
+	if save != nil {
+		s.capture = func() func(io.Writer) error {
+			var data bytes.Buffer
+			err := save(&data)
+			return func(w io.Writer) error {
+				_, errWrite := data.WriteTo(w)
+				return cmp.Or(err, errWrite)
+			}
+		}
+	}
+	return s
+}
+
+// InMemoryWithCopy is [InMemory] for a state that is quicker to copy than to save. capture makes a copy, for example
+// with maps.Clone, and returns a function that writes the copy. That function runs beside the later calls of all three.
+func InMemoryWithCopy(apply func(Command) []byte, capture func() (save func(io.Writer) error), load func(io.Reader) error) Snapshotter {
+	return &inMemory{apply: apply, capture: capture, load: load, files: durable.OS()}
 }
 
 func lacksFunction(m StateMachine) bool {
 	s, ok := m.(*inMemory)
-	return ok && (s.apply == nil || s.save == nil || s.load == nil)
+	return ok && (s.apply == nil || s.capture == nil || s.load == nil)
 }
 
 // inMemory is the state machine that InMemory returns. Its file has one header line
 // (imageHeader), followed by the bytes that the user's save function wrote.
 type inMemory struct {
-	apply func(Command) []byte
-	save  func(io.Writer) error
-	load  func(io.Reader) error
-	files FS
+	apply   func(Command) []byte
+	capture func() func(io.Writer) error
+	load    func(io.Reader) error
+	files   FS
 
 	mu      sync.Mutex // held while one of the functions runs; guards pos and durable
 	pos     Position
@@ -130,10 +149,10 @@ func (s *inMemory) Durable() uint64 {
 	return s.durable
 }
 
-func (s *inMemory) Flush(context.Context) error {
+func (s *inMemory) Flush(ctx context.Context) error {
 	s.disk.Lock()
 	defer s.disk.Unlock()
-	pos, err := s.write(s.dir)
+	pos, err := s.write(ctx, s.dir)
 	if err != nil {
 		return err
 	}
@@ -143,20 +162,22 @@ func (s *inMemory) Flush(context.Context) error {
 	return nil
 }
 
-func (s *inMemory) Checkpoint(_ context.Context, dir string) (Position, error) {
+func (s *inMemory) Checkpoint(ctx context.Context, dir string) (Position, error) {
 	if err := s.files.MkdirAll(dir); err != nil {
 		return Position{}, err
 	}
-	return s.write(dir)
+	return s.write(ctx, dir)
 }
 
 // write saves the state to the file in dir.
-func (s *inMemory) write(dir string) (Position, error) {
-	var data bytes.Buffer
+func (s *inMemory) write(ctx context.Context, dir string) (Position, error) {
+	var save func(io.Writer) error
 	s.mu.Lock()
-	pos, err := s.pos, s.save(&data)
+	pos := s.pos
+	saveGaugeOf(ctx).during(func() { save = s.capture() })
 	s.mu.Unlock()
-	if err != nil {
+	var data bytes.Buffer
+	if err := save(&data); err != nil {
 		return Position{}, fmt.Errorf("save state at index %d: %w", pos.Index, err)
 	}
 	head, err := json.Marshal(imageHeader{Position: pos, CRC: crc32.Checksum(data.Bytes(), castagnoli)})

@@ -99,8 +99,9 @@ type Node struct {
 	events      events
 	recorder    recorder
 	counters    counters
-	appending   gauge         // the current write to the log
-	applying    gauge         // the current call of Apply
+	appending   gauge // the current write to the log
+	applying    gauge // the current call of Apply
+	saving      saveGauge
 	levelDue    chan struct{} // capacity 1; wakes runLevel
 	levelIsHeld atomic.Bool   // a member has objected to the next level
 

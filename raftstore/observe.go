@@ -1,6 +1,8 @@
 package raftstore
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"iter"
@@ -156,8 +158,47 @@ func (n *Node) Recording() iter.Seq[string] {
 //	over 2 election timeouts    the leader transfers its leadership
 //	over 4 election timeouts    the leader sends no heartbeats, so that the others elect another
 //
-// When the disk has recovered the member takes part again.
-const stallAlarm = time.Second
+// When the disk has recovered the member takes part again. The time in which Apply waits for the save of [InMemory]
+// does not count up to longestSave: the next leader would have to save the same state.
+const (
+	stallAlarm  = time.Second
+	longestSave = 10 * time.Minute
+)
+
+// saveGauge times the saves of [InMemory]. It travels in a context, because programs wrap their state machine.
+type saveGauge struct {
+	running gauge
+	ended   atomic.Pointer[time.Time] // nil before the first end
+}
+
+type saveGaugeKey struct{}
+
+func (g *saveGauge) addTo(ctx context.Context) context.Context {
+	return context.WithValue(ctx, saveGaugeKey{}, g)
+}
+
+func saveGaugeOf(ctx context.Context) *saveGauge {
+	g, _ := ctx.Value(saveGaugeKey{}).(*saveGauge)
+	return cmp.Or(g, &saveGauge{})
+}
+
+func (g *saveGauge) during(save func()) {
+	g.running.during(func() {
+		save()
+		g.ended.Store(new(time.Now()))
+	})
+}
+
+// without returns the part of an age for which no save is to blame.
+func (g *saveGauge) without(age time.Duration) time.Duration {
+	if running := g.running.age(); running > 0 && running < longestSave {
+		return 0
+	}
+	if ended := g.ended.Load(); ended != nil {
+		return min(age, time.Since(*ended))
+	}
+	return age
+}
 
 // gauge tells the watchdog how long the current operation has been running. It uses the
 // monotonic clock, so that a jump of the wall clock does not look like a stall.
@@ -183,7 +224,7 @@ func (g *gauge) age() time.Duration {
 
 // watchStall is called at every tick.
 func (n *Node) watchStall(st *loopState) {
-	age := max(n.appending.age(), n.applying.age())
+	age := max(n.appending.age(), n.saving.without(n.applying.age()))
 	timeout := n.electionTimeout()
 	if stalled := age > stallAlarm; stalled != st.stalled {
 		st.stalled = stalled

@@ -240,7 +240,7 @@ func extract(r io.Reader, path string) (crc uint32, err error) {
 // Recover applies the whole log, since the member cannot tell which of the last entries
 // were committed. So it keeps every acknowledged command that this member has, and may apply
 // commands whose callers got an error. It fails with ErrNotCaughtUp for a new member that lacks
-// commands from before it joined.
+// commands from before it joined, and with ErrCorrupt for a member whose log is empty.
 //
 // It uses Dir, Name, URLs, StateMachine, Levels, Log and FS of cfg, and closes StateMachine and Log.
 // The state machine must be a Snapshotter. After an error or a crash call it again.
@@ -284,6 +284,9 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	joinedAt := uint64(0)
 	if err == nil {
 		joinedAt = old.SeedsIndex
+		if _, err := openLog(cfg.Log); err != nil {
+			return fmt.Errorf("%w, or in another folder; recover another member, or restore a backup", err)
+		}
 	}
 	cur, err := loadCurrent(cfg.FS, cfg.Dir)
 	if err != nil {

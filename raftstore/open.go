@@ -91,7 +91,7 @@ func (n *Node) flushReplayed(ctx context.Context, from uint64) error {
 	if n.snapshotter == nil || n.position.Load().Index == from {
 		return nil
 	}
-	if err := n.snapshotter.Flush(ctx); err != nil {
+	if err := n.snapshotter.Flush(n.saving.addTo(ctx)); err != nil {
 		return fmt.Errorf("raftstore: flush the replayed state: %w", err)
 	}
 	return nil

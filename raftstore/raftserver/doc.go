@@ -23,6 +23,14 @@
 //   - To add a member, open it with Config.Join. It gets its vote when it has caught up.
 //   - To remove a member, call Node.Remove on any member.
 //   - To replace a member that has lost its directory, remove it, and let it join again.
+//   - To restart a member, Dir and StateMachine are enough, and the files for TLS.
+//   - To give a member a new address, restart it with the new URL.
+//   - If all addresses change, also give each member the new list, as Initial or as Join. Names of DNS spare you that.
+//
+// # The bad day
+//
+//   - [raftstore.Node.Backup] writes the state while the member runs, and [Restore] makes a new cluster from it.
+//   - [Recover] goes on with one member after the loss of the majority.
 //
 // # Who may join
 //

@@ -36,11 +36,7 @@ var errRefused = errors.New("refused")
 
 // join does step 1. It repeats the request until a member accepts or refuses it.
 func (s *server) join(ctx context.Context) (*raftstore.Cluster, error) {
-	transport := &http.Transport{DisableKeepAlives: true}
-	if s.tls != nil {
-		transport.TLSClientConfig = s.tls.Client()
-	}
-	client := &http.Client{Transport: transport, Timeout: joinTimeout}
+	client := s.httpClient(joinTimeout)
 	reasons := make([]error, len(s.cfg.Join))
 	for {
 		for i, member := range s.cfg.Join {
@@ -57,6 +53,14 @@ func (s *server) join(ctx context.Context) (*raftstore.Cluster, error) {
 			return nil, fmt.Errorf("join: %w: %w", err, errors.Join(reasons...))
 		}
 	}
+}
+
+func (s *server) httpClient(timeout time.Duration) *http.Client {
+	transport := &http.Transport{DisableKeepAlives: true}
+	if s.tls != nil {
+		transport.TLSClientConfig = s.tls.Client()
+	}
+	return &http.Client{Transport: transport, Timeout: timeout}
 }
 
 func (s *server) askToJoin(ctx context.Context, client *http.Client, member string) (*raftstore.Cluster, error) {
@@ -97,10 +101,7 @@ func isCertificateError(err error) bool {
 
 // serveJoin does step 2.
 func (s *server) serveJoin(w http.ResponseWriter, r *http.Request) {
-	u, err := s.cfg.parse(r.URL.Query().Get("url"))
-	if err == nil && s.tls != nil { // the listener has verified the certificate
-		err = r.TLS.PeerCertificates[0].VerifyHostname(u.Hostname())
-	}
+	u, err := s.checkURLOfClient(r, r.URL.Query().Get("url"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
 		return
@@ -118,6 +119,24 @@ func (s *server) serveJoin(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// checkURLOfClient accepts only a host that the certificate of the client names.
+func (s *server) checkURLOfClient(r *http.Request, text string) (*url.URL, error) {
+	u, err := s.cfg.parse(text)
+	if err == nil && s.tls != nil { // the listener has verified the certificate
+		err = r.TLS.PeerCertificates[0].VerifyHostname(u.Hostname())
+	}
+	return u, err
+}
+
+// unusedName returns the name for a new member. Another member may have begun at its address.
+func (s *server) unusedName(u *url.URL) string {
+	name := u.Host
+	for n := 2; slices.ContainsFunc(s.node.Members(), func(m raftstore.Member) bool { return m.Name == name }); n++ {
+		name = fmt.Sprint(u.Host, "-", n)
+	}
+	return name
+}
+
 // addLearner fails with ErrOtherStorage if a member at the URL has run before.
 func (s *server) addLearner(ctx context.Context, u *url.URL) (c raftstore.Cluster, _ error) {
 	select {
@@ -125,7 +144,7 @@ func (s *server) addLearner(ctx context.Context, u *url.URL) (c raftstore.Cluste
 	default:
 		return c, errors.New("the member is starting")
 	}
-	if _, err := s.node.AddLearner(ctx, u.Host, []string{u.String()}); err != nil && !errors.Is(err, raftstore.ErrMemberExists) {
+	if _, err := s.node.AddLearner(ctx, s.unusedName(u), []string{u.String()}); err != nil && !errors.Is(err, raftstore.ErrMemberExists) {
 		return c, err
 	}
 	if _, err := s.node.ReadBarrier(ctx); err != nil {

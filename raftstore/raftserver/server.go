@@ -3,6 +3,7 @@ package raftserver
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -22,12 +23,13 @@ import (
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
 
-// Config configures a member. Dir, URL and StateMachine are required, and Initial or Join.
+// Config configures a member. Dir and StateMachine are required. A new member also needs URL, and Initial or Join.
 type Config struct {
-	// Dir is the data directory. If it has a member, Open restarts that member, and ignores Initial and Join.
+	// Dir is the data directory. If it has a member, Open restarts that member. Initial and Join then only
+	// tell where the others may be.
 	Dir string
-	// URL is where the other members reach this one, such as "https://10.0.0.1:2380". Its host and port are the
-	// member's name.
+	// URL is where the other members reach this one, such as "https://10.0.0.1:2380". The host and port of the first
+	// one are the member's name. A restart may have a new URL. Default: the URL that the cluster knows.
 	URL string
 	// StateMachine is the state, such as one from [raftstore.InMemory]. The node closes it, also if Open fails.
 	StateMachine raftstore.StateMachine
@@ -59,7 +61,7 @@ type Config struct {
 // has its vote. If that fails, call Open again with the same directory.
 func Open(ctx context.Context, cfg Config) (*raftstore.Node, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	s := &server{cfg: cfg, opened: make(chan struct{})}
+	s := &server{cfg: cfg, opened: make(chan struct{}), process: rand.Text()}
 	raft, err := s.prepare(ctx)
 	if err != nil {
 		s.stopServing()
@@ -73,6 +75,7 @@ func Open(ctx context.Context, cfg Config) (*raftstore.Node, error) {
 		return nil, err
 	}
 	close(s.opened)
+	go s.keepInTouch()
 	if len(cfg.Join) == 0 {
 		return s.node, nil
 	}
@@ -89,6 +92,12 @@ type server struct {
 	tls     *httppeer.TLS // may be nil
 	http    *http.Server  // nil before listen
 	serving sync.WaitGroup
+	process string // tells this server from one on a copy of its directory
+	book    addressBook
+
+	// self and handler are set by Start.
+	self    raftstore.Member
+	handler raftstore.Handler
 
 	opened chan struct{} // closed when node is set
 	node   *raftstore.Node
@@ -97,6 +106,13 @@ type server struct {
 // prepare makes all parts of the node. After an error, the log is not open.
 func (s *server) prepare(ctx context.Context) (raft raftstore.Config, err error) {
 	cfg := s.cfg
+	isOld, err := raftstore.HasMember(cfg.Dir)
+	if err == nil && !isOld {
+		err = cfg.checkNewMember()
+	}
+	if err != nil {
+		return raft, err
+	}
 	if raft, err = cfg.raft(); err != nil {
 		return raft, err
 	}
@@ -107,10 +123,10 @@ func (s *server) prepare(ctx context.Context) (raft raftstore.Config, err error)
 		}
 	}
 	s.Transport = httppeer.New(httppeer.Config{Logger: cfg.Logger, TLS: s.tls, Seeds: slices.Concat(cfg.Initial, cfg.Join)})
-	if err := s.listen(ctx, raft.Name); err != nil {
-		return raft, err
+	s.book.transport = s.Transport
+	if cfg.URL != "" { // or Start listens
+		err = s.listen(ctx)
 	}
-	isOld, err := raftstore.HasMember(cfg.Dir)
 	if err == nil && !isOld && len(cfg.Join) > 0 {
 		raft.Join, err = s.join(ctx)
 	}
@@ -119,8 +135,49 @@ func (s *server) prepare(ctx context.Context) (raft raftstore.Config, err error)
 	}
 	raft.Transport = s
 	raft.Lead = s.lead
-	raft.Log, err = seglog.Open(ctx, seglog.Config{Dir: filepath.Join(cfg.Dir, "log"), Logger: cfg.Logger})
+	raft.Log, err = cfg.openLog(ctx)
 	return raft, err
+}
+
+func (c Config) openLog(ctx context.Context) (raftstore.LogStore, error) {
+	log, err := seglog.Open(ctx, seglog.Config{Dir: filepath.Join(c.Dir, "log"), Logger: c.Logger})
+	if err != nil {
+		return nil, err
+	}
+	return log, nil
+}
+
+// Start implements [raftstore.Transport].
+func (s *server) Start(self raftstore.Member, clusterID uint64, h raftstore.Handler) error {
+	s.self = self
+	s.handler = h
+	var err error
+	switch known := self.PeerURLs[0]; s.cfg.URL {
+	case known:
+	case "":
+		s.cfg.URL = known
+		err = s.listen(context.Background())
+	default:
+		err = s.checkGone(clusterID, known)
+	}
+	if err != nil {
+		return err
+	}
+	return s.Transport.Start(self, clusterID, h)
+}
+
+func (c Config) checkNewMember() error {
+	switch {
+	case c.Dir == "" || c.URL == "" || c.StateMachine == nil:
+		return errors.New("Config.Dir, URL and StateMachine are required for a new member")
+	case (len(c.Initial) > 0) == (len(c.Join) > 0):
+		return errors.New("Config.Initial is for a new cluster, and Config.Join for a running one: set exactly one")
+	case slices.Equal(c.Join, []string{c.URL}):
+		return errors.New("Config.Join has only this member's URL")
+	case len(c.Initial) > 0 && !slices.Contains(c.Initial, c.URL):
+		return fmt.Errorf("Config.Initial lacks this member's URL %s", c.URL)
+	}
+	return nil
 }
 
 func (c Config) hasTLS() bool { return c.CertFile != "" || c.KeyFile != "" || c.CAFile != "" }
@@ -135,17 +192,14 @@ func (c Config) raft() (r raftstore.Config, _ error) {
 		return r, errors.New("Config.Raft has a field that Open sets itself")
 	case r.FS != nil:
 		return r, errors.New("Config.Raft.FS needs a log on the same file system: use raftstore.Open")
-	case c.Dir == "" || c.URL == "" || c.StateMachine == nil:
-		return r, errors.New("Config.Dir, URL and StateMachine are required")
-	case (len(c.Initial) > 0) == (len(c.Join) > 0):
-		return r, errors.New("Config.Initial is for a new cluster, and Config.Join for a running one: set exactly one")
-	case slices.Equal(c.Join, []string{c.URL}):
-		return r, errors.New("Config.Join has only this member's URL")
-	case len(c.Initial) > 0 && !slices.Contains(c.Initial, c.URL):
-		return r, fmt.Errorf("Config.Initial lacks this member's URL %s", c.URL)
+	case c.Dir == "" || c.StateMachine == nil:
+		return r, errors.New("Config.Dir and StateMachine are required")
+	}
+	if c.URL != "" {
+		r.URLs = []string{c.URL}
 	}
 	names := map[string]string{}
-	for _, u := range slices.Concat([]string{c.URL}, c.Initial, c.Join) {
+	for _, u := range slices.Concat(r.URLs, c.Initial, c.Join) {
 		parsed, err := c.parse(u)
 		if err != nil {
 			return r, err
@@ -157,7 +211,6 @@ func (c Config) raft() (r raftstore.Config, _ error) {
 	}
 	r.Dir = c.Dir
 	r.Name = names[c.URL]
-	r.URLs = []string{c.URL}
 	r.StateMachine = c.StateMachine
 	r.Logger = c.Logger
 	return r, nil
@@ -179,10 +232,14 @@ func (c Config) parse(text string) (*url.URL, error) {
 	return u, nil
 }
 
-func (s *server) listen(ctx context.Context, address string) (err error) {
+func (s *server) listen(ctx context.Context) error {
+	own, err := s.cfg.parse(s.cfg.URL)
+	if err != nil {
+		return err
+	}
 	l := s.cfg.Listener
 	if l == nil {
-		if l, err = new(net.ListenConfig).Listen(ctx, "tcp", address); err != nil {
+		if l, err = new(net.ListenConfig).Listen(ctx, "tcp", own.Host); err != nil {
 			return err
 		}
 	}
@@ -192,6 +249,7 @@ func (s *server) listen(ctx context.Context, address string) (err error) {
 	routes := http.NewServeMux()
 	routes.Handle("/", s.Transport)
 	routes.HandleFunc("POST "+joinPath, s.serveJoin)
+	routes.HandleFunc("POST "+greetPath, s.serveGreeting)
 	s.http = &http.Server{
 		Handler:           routes,
 		ReadHeaderTimeout: 10 * time.Second,
@@ -222,6 +280,7 @@ func (s *server) lead(ctx context.Context, term uint64) {
 
 // Close implements [raftstore.Transport].
 func (s *server) Close() {
+	s.book.close()
 	s.Transport.Close()
 	s.stopServing()
 }

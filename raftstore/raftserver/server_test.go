@@ -156,7 +156,7 @@ func TestAWaitNamesItsLastCause(t *testing.T) {
 	wantError(t, err, "deadline exceeded", "refused")
 }
 
-func TestAnotherListAndAnotherURLAreAMismatch(t *testing.T) {
+func TestAnotherListIsAMismatch(t *testing.T) {
 	ca := certtest.New(t)
 	a, b := newConfig(t, ca, "127.0.0.1"), newConfig(t, ca, "127.0.0.1")
 	a.Initial = []string{a.URL, b.URL}
@@ -171,11 +171,6 @@ func TestAnotherListAndAnotherURLAreAMismatch(t *testing.T) {
 	n := mustOpen(t, a)
 	mustOpen(t, b)
 	await(n, "the same list")
-
-	ok(t, n.Close(t.Context()))
-	moved := newConfig(t, ca, "127.0.0.1")
-	moved.Dir, moved.Initial = a.Dir, []string{moved.URL}
-	await(mustOpen(t, moved), "knows this directory at "+a.URL)
 }
 
 func TestASettingWithoutAnEffectIsRefused(t *testing.T) {
