@@ -30,6 +30,8 @@ type Lease struct {
 	// takenOver: this host replaced the lease of another machine with the same
 	// public IP.
 	takenOver bool
+	// movedFrom is the public IP that the lease had under the machine id of this host, if that was another one.
+	movedFrom netip.Addr
 }
 
 // Reservation reports whether the lease never expires.

@@ -277,10 +277,17 @@ func (n *Network) runBackend(ctx context.Context, cfg NetworkConfig, backend Bac
 				n.log.Warn("couldn't remove the devices and routes of the old config", "err", err)
 			}
 		}
-		if !errors.Is(err, ErrLeaseLost) || !n.cfg.Move {
+		isClone := errors.Is(err, errClone)
+		mayMove := isClone || errors.Is(err, ErrLeaseLost) && n.cfg.Move
+		if !mayMove {
 			return err
 		}
 		n.log.Error("moving to another subnet", "err", err)
+		if isClone {
+			if pub, err = leaveOriginal(ctx, backend); err != nil {
+				return fmt.Errorf("backend %q: %w", cfg.BackendType, err)
+			}
+		}
 		previous = netip.Prefix{}
 	}
 }
@@ -653,6 +660,8 @@ func (s *session) renew(ctx context.Context) {
 //     writes it again, at most once per restoreInterval.
 //   - If another machine with the same public IP has taken the lease, restore writes it
 //     again or returns ErrAddressInUse; see mustYield.
+//   - If a host with the same machine id has taken the lease, one of the two is a clone. The host that
+//     had the lease first writes it again, and the other gets errClone.
 //   - If another host has taken the lease, restore returns ErrLeaseLost.
 //
 // An error means that this host has given up the lease. restore retries all other failures.
@@ -688,6 +697,13 @@ func (s *session) restore(ctx context.Context) error {
 		s.conflict = time.Now()
 		s.log.Error("restoring the lease", "err", inUse)
 		l, err = s.registry.Renew(ctx, s.stored, s.attrs)
+	case found.MachineID != "" && found.MachineID == s.attrs.MachineID:
+		if found.PublicIP == s.lease.movedFrom || s.hasRecentConflict() {
+			return fmt.Errorf("subnet %s belongs to %s: %w", subnet, found.host(), errClone)
+		}
+		s.conflict = time.Now()
+		s.log.Warn("a clone of this machine has taken the lease, restoring it", "subnet", subnet, "clone", found.PublicIP)
+		l, err = s.registry.Renew(ctx, s.stored, s.attrs)
 	default:
 		return fmt.Errorf("subnet %s belongs to %s now: %w", subnet, found.host(), ErrLeaseLost)
 	}
@@ -709,8 +725,24 @@ func (s *session) restore(ctx context.Context) error {
 //   - This host has restored the lease within the last conflictWindow, and the other
 //     machine has taken it again.
 func (s *session) mustYield() bool {
-	return s.lease.takenOver && time.Since(s.acquired) < takeoverGrace ||
-		!s.conflict.IsZero() && time.Since(s.conflict) < conflictWindow
+	return s.lease.takenOver && time.Since(s.acquired) < takeoverGrace || s.hasRecentConflict()
+}
+
+func (s *session) hasRecentConflict() bool {
+	return !s.conflict.IsZero() && time.Since(s.conflict) < conflictWindow
+}
+
+// errClone means that this host has started from the disk of one that still runs.
+var errClone = errors.New("this host is a clone of it")
+
+// leaveOriginal gives a clone its own identity in the backend, such as a key, and returns the new publication.
+func leaveOriginal(ctx context.Context, backend Backend) (Publication, error) {
+	if b, ok := backend.(interface{ RenewIdentity() error }); ok {
+		if err := b.RenewIdentity(); err != nil {
+			return Publication{}, err
+		}
+	}
+	return backend.Prepare(ctx)
 }
 
 // reread reads the lease after a write failed because the lease had changed.
@@ -737,6 +769,7 @@ func (s *session) restoreFailed(err error) {
 // setLease records that the store has the lease l, with the attributes of this host.
 func (s *session) setLease(l Lease) {
 	l.takenOver = s.lease.takenOver
+	l.movedFrom = s.lease.movedFrom
 	s.lease, s.stored, s.peers.own = l, l, l
 	s.restoreTimer.Stop()
 	s.restoreError.reset()

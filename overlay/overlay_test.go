@@ -2,6 +2,7 @@ package overlay_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -212,6 +213,12 @@ func (c *cluster) start(ctx context.Context, name string, td *datadriven.TestDat
 		h.data = macData(mac)
 	}
 	c.hosts[name] = h
+	if original := argOf(td, "disk-of", ""); original != "" {
+		data, err := os.ReadFile(c.envFile(original))
+		if err = cmp.Or(err, os.WriteFile(c.envFile(name), data, 0o600)); err != nil {
+			return err
+		}
+	}
 	n, err := overlay.New(overlay.Config{
 		Store:      h.store,
 		Rand:       first,

@@ -248,7 +248,7 @@ func (r *registry) decode(n kv.Node) (Lease, bool) {
 //
 // Acquire also takes over a lease with this public IP and another machine id, because the
 // machine may have been reinstalled. If another machine with this public IP is still
-// running, it takes the lease back; see session.mustYield.
+// running, it takes the lease back; see session.mustYield. So does the original of a cloned machine.
 func (r *registry) Acquire(ctx context.Context, cfg NetworkConfig, attrs Attributes, previous netip.Prefix) (Lease, error) {
 	if !attrs.PublicIP.Is4() {
 		return Lease{}, fmt.Errorf("acquire subnet: public IP %v is not IPv4", attrs.PublicIP)
@@ -302,6 +302,9 @@ func (r *registry) tryAcquire(ctx context.Context, cfg NetworkConfig, attrs Attr
 		if !old.sameHost(attrs) && old.PublicIP == attrs.PublicIP {
 			r.log.Warn("took over the lease of another machine with this public IP", "subnet", l.Subnet, "from", old.host(), "by", attrs.host())
 			l.takenOver = true
+		}
+		if old.PublicIP != attrs.PublicIP {
+			l.movedFrom = old.PublicIP
 		}
 		return l, nil
 	}

@@ -130,6 +130,12 @@ func (b *Backend) Prepare(context.Context) (overlay.Publication, error) {
 	return overlay.Publication{PublicIP: link.PublicIP, BackendType: "wireguard", BackendData: text}, err
 }
 
+// RenewIdentity makes the next Prepare create a key. The peers could not tell a clone from its original.
+func (b *Backend) RenewIdentity() error {
+	b.key = wgtypes.Key{}
+	return os.Remove(b.cfg.KeyFile)
+}
+
 // loadKey reads the private key. It creates one if the file is missing, or empty after a power cut.
 func loadKey(path string) (key wgtypes.Key, err error) {
 	switch text, readErr := os.ReadFile(path); {
