@@ -407,6 +407,9 @@ func (a *activation) start() bool {
 		}
 		p, err := a.spawn(c)
 		if err != nil {
+			if failed, ok := errors.AsType[*spawnError](err); ok {
+				a.s.updateState(func(st *unit.State) { st.ExitCode = failed.code })
+			}
 			if !a.spawnFailed(c, err) {
 				return false
 			}
