@@ -47,6 +47,9 @@ func (e Explanation) Describe(name func(id string) string) string {
 			}
 		}
 	}
+	if w := e.Waits; w != nil {
+		lines = append(lines, fmt.Sprintf("It waits %s, ahead of the units with a lower priority.", Wait{name(w.Machine), w.Units}))
+	}
 	for _, c := range e.WouldFitIf {
 		c.Machine, c.Moves = name(c.Machine), slices.Clone(c.Moves)
 		for i, m := range c.Moves {
@@ -111,6 +114,8 @@ func (r Rejection) Describe(name func(id string) string) string {
 		return say("has", "have", "no free port"+r.describePorts())
 	case CodeResource:
 		return say("has", "have", "no room: the unit "+resourceDetail.ReplaceAllString(r.Detail, "needs $2 $1 and finds "))
+	case CodeReserved:
+		return say("keeps its", "keep their", "free room "+r.Detail+", which has a higher priority")
 	case CodeSpread:
 		return say("is", "are", "ruled out: the instances would be too uneven over "+r.Detail)
 	}

@@ -14,7 +14,7 @@
 // and starts no goroutine.
 //
 // A [Unit] without Active gets no machine. Unit.Generation is no queue: a newer large job can be
-// placed before an older small one. Set Unit.Priority to place a unit first.
+// placed before an older small one. Set Unit.Priority to place a unit first: it then gets the room that becomes free.
 //
 // # Use
 //

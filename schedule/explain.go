@@ -27,6 +27,7 @@ func (s *Scheduler) Explain(unit string) (Explanation, error) {
 		return Explanation{}, fmt.Errorf("unit %q is not in the cluster", unit)
 	}
 	s.state.link()
+	newPlanner(s.state, s.opts).refreshClaims()
 	e := explainer{s.state}.explain(u)
 	if u.isPending() && e.Admitting == 0 {
 		e.WouldFitIf = s.wouldFitIf(u)
@@ -58,6 +59,7 @@ func (s *Scheduler) WhyNot(unit, machine string) []Reason {
 		return []Reason{{CodeMachineLost, machine + " is not in the cluster"}}
 	}
 	s.state.link()
+	newPlanner(s.state, s.opts).refreshClaims()
 	defer s.state.setAside(u)()
 	var reasons []Reason
 	for i := range rules {
@@ -161,7 +163,10 @@ func (x explainer) explainUnplaced(known []Explanation) []Explanation {
 			all = append(all, known[j])
 			continue
 		}
-		like := slices.IndexFunc(kinds, func(j int) bool { return u.isLike(units[j]) && slices.Equal(u.peers, units[j].peers) })
+		like := slices.IndexFunc(kinds, func(j int) bool {
+			hasSameTurn := x.claims == nil || u.Priority == units[j].Priority
+			return u.isLike(units[j]) && slices.Equal(u.peers, units[j].peers) && hasSameTurn
+		})
 		if like >= 0 && !u.Global {
 			e := all[kinds[like]]
 			e.Unit = u.Name
@@ -200,6 +205,7 @@ func (x explainer) explain(u *unit) Explanation {
 	if u.node != nil {
 		e.Placed = u.bound
 	}
+	e.Waits = x.waitsFor(u)
 	defer x.setAside(u)()
 	admitted := x.admittedByRule(u)
 	rest := x.allNodes()

@@ -92,6 +92,8 @@ func (o Options) validate() error {
 //     and Prefer decide, then the [Strategy], then the machine ID.
 //   - If some units find no machine, the scheduler tries other ways to place the new units.
 //     Then it evicts units of lower priority, if [Options] allow preemption.
+//   - A unit that waits for the end of others keeps its turn. On the machines where it would fit then, new units of
+//     lower priority get nothing that it needs. Units that had a machine still move there. See Unit.Lasting.
 //   - Requests never exceed the capacity of a machine, not even while units move.
 //   - If no unit requests resources, the default strategy chooses the machine with the fewest
 //     units, as fleet does.

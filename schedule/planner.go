@@ -12,6 +12,7 @@ import (
 //	evict     remove units from machines where they may not stay
 //	place     place units that have no machine           \
 //	preempt   evict units of lower priority to make room  | until nothing changes
+//	reserve   keep free room for the units that wait      |
 //	drain     move units from draining machines          /
 //	steps     list the units whose machine has changed, and assign the waves
 //
@@ -51,6 +52,7 @@ func newPlanner(s *state, o Options) *planner {
 const maxRounds = 32
 
 func (p *planner) run() {
+	p.dropClaims()
 	p.link()
 	p.evictOrphans()
 	p.validateChanged()
@@ -59,7 +61,7 @@ func (p *planner) run() {
 
 func (p *planner) placeAll() {
 	for range maxRounds {
-		if !p.preferringFit(p.placePending) && !p.preempt() && !p.preferringFit(p.drain) {
+		if !p.preferringFit(p.placePending) && !p.preempt() && !p.reserve() && !p.preferringFit(p.drain) {
 			return
 		}
 	}

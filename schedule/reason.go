@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -26,6 +27,7 @@ const (
 	CodePort          Code = "port"             // a port is in use, or the port range is too small
 	CodeResource      Code = "resource"         // too little CPU, memory, disk or of a counter is free
 	CodeSpread        Code = "spread"           // Spread.MaxSkew would be exceeded
+	CodeReserved      Code = "reserved"         // a unit of higher priority waits for the room
 )
 
 // Other reasons for a step, or for having no machine.
@@ -73,11 +75,24 @@ type Explanation struct {
 	// WouldFitIf has changes of the cluster. Any one of them would give the unit a
 	// machine. Only Explain sets this field.
 	WouldFitIf []Change `json:"wouldFitIf,omitempty"`
+	// Waits is set while units of lower priority wait behind this one.
+	Waits *Wait `json:"waits,omitempty"`
 	// Stays is the reason why the unit must not leave its draining machine.
 	Stays *Reason `json:"stays,omitempty"`
 	// Never is the reason why the unit needs no machine, for example because it is
 	// inactive.
 	Never *Reason `json:"never,omitempty"`
+}
+
+// Wait names the units whose end is the shortest way to a machine. The end of others may come first.
+type Wait struct {
+	Machine string   `json:"machine"`
+	Units   []string `json:"units"`
+}
+
+// String returns "for the end of a.service on m1".
+func (w Wait) String() string {
+	return "for the end of " + listNames(slices.Clone(w.Units)) + " on " + w.Machine
 }
 
 // Rejection is a reason, with the machines that refuse the unit for this reason.
@@ -131,6 +146,9 @@ func (e Explanation) String() string {
 	}
 	for _, n := range e.Nearest {
 		fmt.Fprintf(&b, "nearest: %s, but for %s\n", n.Machine, n.Reason)
+	}
+	if e.Waits != nil {
+		fmt.Fprintf(&b, "waits: %s, ahead of lower priorities\n", e.Waits)
 	}
 	for _, c := range e.WouldFitIf {
 		fmt.Fprintf(&b, "would fit: %s\n", c)

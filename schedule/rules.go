@@ -47,6 +47,7 @@ var rules = []rule{
 	{code: CodePort, filter: filterPorts, detail: detailPorts, clash: true, evictable: true},
 	{code: CodeResource, filter: filterResources, detail: detailResources, evictable: true},
 	{code: CodeSpread, filter: filterSpread, detail: detailSpread},
+	{code: CodeReserved, filter: filterReserved, detail: detailReserved},
 }
 
 // filter removes the nodes that refuse at least one unit of a group. Rules that depend only on

@@ -116,6 +116,7 @@ func (s *Scheduler) plan(improve func(*planner)) Plan {
 		}
 		if steps = p.steps(); changed || len(steps) > 0 {
 			x := explainer{s.state}
+			p.refreshClaims()
 			if !s.opts.KeepExplanations || s.explained != s.state.retryVersion {
 				s.unplaced = nil
 			}

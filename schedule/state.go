@@ -51,6 +51,8 @@ type state struct {
 	// changed has the nodes that the next plan has to validate.
 	changed nodeset.Set
 	placed  int // units with a node
+	// claims are those of the present plan, or of the last explanation.
+	claims []claim
 	// relink is true if the function link has to run again.
 	relink   bool
 	replaces []*unit // units that replace others or are replaced

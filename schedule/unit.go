@@ -82,6 +82,8 @@ type Unit struct {
 	// If Hold is set, a rebalance does not move the unit. This is useful for a unit that
 	// has just started.
 	Hold bool
+	// A Lasting unit does not end by itself, as a service. A unit that would only fit without it keeps no room free.
+	Lasting bool
 }
 
 // Preference is a condition with a weight from -100 to 100. For each machine, the
@@ -202,7 +204,7 @@ func equalUnits(a, b *Unit) bool {
 		a.DynamicPorts == b.DynamicPorts && slices.Equal(a.Given, b.Given) &&
 		slices.Equal(a.Spread.Keys, b.Spread.Keys) && a.Spread.MaxSkew == b.Spread.MaxSkew && a.Spread.Group == b.Spread.Group &&
 		a.MaxPerMachine == b.MaxPerMachine &&
-		a.NotPreemptible == b.NotPreemptible && a.NotMovable == b.NotMovable && a.Hold == b.Hold
+		a.NotPreemptible == b.NotPreemptible && a.NotMovable == b.NotMovable && a.Hold == b.Hold && a.Lasting == b.Lasting
 }
 
 func equalMetadata(a, b map[string][]string) bool {

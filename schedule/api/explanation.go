@@ -93,6 +93,7 @@ var remedies = map[schedule.Code]string{
 	schedule.CodeMaxPerMachine: "Add a machine, or raise MaxPerMachine= in OPTIONS.",
 	schedule.CodePort:          "Add a machine, use another port, or unload a unit that has the port.",
 	schedule.CodeResource:      "Add a machine, unload other units, or ask for less in OPTIONS.",
+	schedule.CodeReserved:      "Make room for the unit that waits, or give this one the same Priority=.",
 	schedule.CodeSpread:        "Add a machine where the fewest instances run, or relax Spread= in OPTIONS.",
 }
 

@@ -99,6 +99,8 @@ func (u Unit) Global() bool { return u.Options.Global }
 func (u Unit) Schedulable() schedule.Unit {
 	// The registry returns only units that Convert accepts.
 	s, _ := unitfile.Convert(u.Name, u.Options, u.Stored.Derive)
+	isQueuedJob := u.Profile.Job && u.Application == "" && u.DesiredState == Launched // its user destroys it after its end
+	s.Lasting = !isQueuedJob && !u.Profile.Compose.OneOff
 	s.Active = u.DesiredState != Inactive
 	s.Generation = u.Created
 	s.Given = u.Ports

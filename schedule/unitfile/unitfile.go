@@ -67,6 +67,7 @@ func Convert(name string, o unit.Options, d Derive) (schedule.Unit, error) {
 		MaxPerMachine:  o.MaxPerMachine,
 		NotPreemptible: o.NotPreemptible,
 		NotMovable:     o.NotMovable,
+		Lasting:        true,
 	}
 	for _, p := range o.Ports {
 		u.Ports = append(u.Ports, schedule.Port(p))
