@@ -13,6 +13,8 @@ type Config struct {
 	Hostname string
 	// FQDN is the host name with its domain. It is written to /etc/hosts.
 	FQDN string
+	// Timezone is a name such as "Europe/Berlin". Empty keeps the current zone.
+	Timezone string
 	// SSHAuthorizedKeys are keys for the default user, see Options.DefaultUser.
 	SSHAuthorizedKeys []string
 	// Users may contain the default user under the name "default".
@@ -201,6 +203,7 @@ func Merge(configs ...*Config) *Config {
 		}
 		m.Hostname = cmp.Or(m.Hostname, c.Hostname)
 		m.FQDN = cmp.Or(m.FQDN, c.FQDN)
+		m.Timezone = cmp.Or(m.Timezone, c.Timezone)
 		m.SSHAuthorizedKeys = slices.Concat(m.SSHAuthorizedKeys, c.SSHAuthorizedKeys)
 		m.Users = slices.Concat(m.Users, c.Users)
 		m.WriteFiles = slices.Concat(m.WriteFiles, c.WriteFiles)

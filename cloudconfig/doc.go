@@ -36,4 +36,8 @@
 //
 // docs/cloud-config.md lists the keys. For the running machine, Apply needs a service manager from
 // package cloudconfig/systemd. Package cloudconfig/boot also fetches the user-data from the platform.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package cloudconfig

@@ -20,7 +20,7 @@ coreos:
   units:
     - name: etcd2.service
       command: start
-timezone: UTC
+locale: C.UTF-8
 `)
 	for _, entry := range cloudconfig.Validate(text) {
 		fmt.Println(entry)
@@ -38,7 +38,7 @@ timezone: UTC
 	}
 	fmt.Println("etcd is called", config.CoreOS.Etcd2.Lookup("ETCD_NAME"))
 	// Output:
-	// line 10: warning: unrecognized key "timezone" (use runcmd or a unit)
+	// line 10: warning: the key "locale" of cloud-init is not applied (use runcmd or a unit)
 	// /run/systemd/system/etcd2.service.d/20-cloudinit.conf:
 	// [Service]
 	// Environment="ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379"

@@ -52,6 +52,8 @@ func configFields(c *Config) []field {
 	return []field{
 		{key: "hostname", to: text(&c.Hostname), doubt: doubtHostname},
 		{key: "fqdn", to: text(&c.FQDN), check: checkOneLine},
+		{key: "timezone", to: text(&c.Timezone), check: checkTimezone},
+		{key: "final_message", to: text(new(string)), alias: true}, // only a line in the log of cloud-init
 		{key: "ssh_authorized_keys", to: sshKeys(&c.SSHAuthorizedKeys)},
 		{key: "users", to: structs(&c.Users, userFields, User{Name: defaultUser})},
 		{key: "ssh_import_id", to: unsupported(importUnsupported)},

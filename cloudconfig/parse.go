@@ -241,6 +241,8 @@ func (d *decoder) mapping(n *yaml.Node, path string, fields []field) {
 		}
 		if f := lookup(fields, at.name); f != nil {
 			d.field(f, at)
+		} else if isKeyOfCloudInit(path, at.name) {
+			d.addEntry(ruleStructure, SeverityWarning, at, "the key %q of cloud-init is not applied", at.name).Hint = insteadOf(at.name)
 		} else {
 			d.addEntry(ruleStructure, SeverityWarning, at, "unrecognized key %q", at.name).Hint = d.suggest(path, at.name, fields)
 		}
@@ -542,19 +544,6 @@ func (d *decoder) suggest(path, key string, fields []field) string {
 		return "it belongs under coreos"
 	case path != "" && lookup(configFields(&Config{}), key) != nil:
 		return "it belongs at the top, not under " + path
-	}
-	return foreignKey(key)
-}
-
-// foreignKey returns a hint for a key that cloud-init supports and this package does not.
-func foreignKey(key string) string {
-	switch {
-	case slices.Contains([]string{"mounts", "swap", "ntp", "timezone", "locale"}, key):
-		return "use runcmd or a unit"
-	case key == "groups":
-		return "list the groups under each user"
-	case key == "ca_certs":
-		return "use write_files"
 	}
 	return ""
 }

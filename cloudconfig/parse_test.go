@@ -80,6 +80,7 @@ func show(b *strings.Builder, c *cloudconfig.Config) {
 		{"hostname", c.Hostname},
 		{"keys", strings.Join(c.SSHAuthorizedKeys, ", ")},
 		{"hosts", c.ManageEtcHosts},
+		{"zone", c.Timezone},
 		{"reboot strategy", c.CoreOS.Update.RebootStrategy},
 		{"update group", c.CoreOS.Update.Group},
 	} {
@@ -126,7 +127,8 @@ func TestKindDependsOnTheFirstLine(t *testing.T) {
 		{"#!/bin/sh\n", userdata.KindScript},
 		{"#cloud-config", userdata.KindCloudConfig},
 		{"#cloud-config \t\r\nhostname: a\n", userdata.KindCloudConfig},
-		{"\n#cloud-config\n", userdata.KindUnknown},
+		{"\n#cloud-config\n", userdata.KindCloudConfig},
+		{"---\n#cloud-config\n", userdata.KindUnknown},
 		{"\ufeff#cloud-config\n", userdata.KindCloudConfig},
 		{"#cloud-config v2\n", userdata.KindUnknown},
 		{`{"ignitionVersion": 1}`, userdata.KindIgnition},

@@ -175,6 +175,7 @@ func NewPlan(c *Config, root fs.FS, o Options) (*Plan, error) {
 		plan func() error
 	}{
 		{"host name", p.hostname},
+		{"time zone", p.timezone},
 		{"users", p.users},
 		{"files", p.files},
 		{"units", p.units},

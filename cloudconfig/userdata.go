@@ -212,6 +212,8 @@ func kindError(data []byte, kind userdata.Kind) *Error {
 		return &Error{Line: 1, Reason: "the text is a script, not a cloud-config"}
 	case userdata.KindIgnition:
 		return &Error{Line: 1, Reason: "Ignition configs are not supported; write a cloud-config"}
+	case userdata.KindButane:
+		return &Error{Line: 1, Reason: "this is a Butane config, which Ignition applies; docs/cloud-config.md has one that runs Strake"}
 	}
 	if hasCarriageReturns(data) {
 		return &Error{Line: 1, Reason: wrongLineEnds}

@@ -14,6 +14,7 @@ import (
 	"mime/quotedprintable"
 	"net/mail"
 	"net/textproto"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -27,6 +28,7 @@ const (
 	KindScript      Kind = "script"       // begins with "#!"
 	KindCloudConfig Kind = "cloud-config" // the first line is "#cloud-config"
 	KindIgnition    Kind = "ignition"     // JSON with an Ignition version
+	KindButane      Kind = "butane"       // YAML with the variant of a Butane config
 	KindGzip        Kind = "gzip"
 	KindBase64      Kind = "base64"    // base64 of another kind
 	KindMultipart   Kind = "multipart" // a MIME message with several parts
@@ -34,10 +36,10 @@ const (
 )
 
 // KindOf returns the kind of data, without unpacking it. A cloud-config must have the first line
-// "#cloud-config". Only white space may follow on this line. A byte order mark is ignored.
+// "#cloud-config". Only white space may follow on this line. A byte order mark and blank lines above it are ignored.
 func KindOf(data []byte) Kind {
 	data = TrimBOM(data)
-	first, _, _ := bytes.Cut(data, []byte("\n"))
+	first, _, _ := bytes.Cut(bytes.TrimLeft(data, " \t\r\n"), []byte("\n"))
 	switch {
 	case len(data) == 0:
 		return KindEmpty
@@ -53,9 +55,13 @@ func KindOf(data []byte) Kind {
 		return KindMultipart
 	case isBase64(data):
 		return KindBase64
+	case butaneVariant.Match(data):
+		return KindButane
 	}
 	return KindUnknown
 }
+
+var butaneVariant = regexp.MustCompile(`(?m)^variant: +["']?(fcos|flatcar|openshift|rhcos|r4e|fiot)\b`)
 
 // TrimBOM removes the byte order mark that some editors write at the start of UTF-8 text.
 func TrimBOM(data []byte) []byte { return bytes.TrimLeft(data, "\ufeff") }
