@@ -18,6 +18,8 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -70,6 +72,9 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		return nil, err
 	}
 	defer store.Close()
+	if err := checkAPI(ctx, store, s.EtcdKeyPrefix); err != nil {
+		return nil, err
+	}
 	m, err := fleet.ThisMachine()
 	if err != nil {
 		return nil, err
@@ -183,4 +188,14 @@ func dump(ctx context.Context, out io.Writer, machine string, f *fleet.Fleet) er
 		server.UnitStateGenerator.Subscribed = append(server.UnitStateGenerator.Subscribed, s.Name)
 	}
 	return json.NewEncoder(out).Encode(server)
+}
+
+// checkAPI refuses a store without the v2 API. It does not wait for one that is away.
+func checkAPI(ctx context.Context, store kv.Store, prefix string) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if _, err := store.Get(ctx, prefix, kv.GetOptions{}); errors.Is(err, client.ErrNoV2) {
+		return fmt.Errorf("%w; fleetd needs that API, so use the etcd of Strake", client.ErrNoV2)
+	}
+	return nil
 }
