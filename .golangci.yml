@@ -23,11 +23,11 @@ linters:
       - linters: [errcheck]
         source: '(defer|func\(\) \{) .*\.?(Close|Stop|Remove|RemoveAll)\('
       - linters: [errcheck]
-        path: _test\.go
+        path: (_test\.go|^schedule/internal/testing/)
         source: '^\s*go |\.(Close|Stop|Remove|RemoveAll)\('
       # These programs are not protected from the OOM killer.
       - linters: [forbidigo]
-        path: (_test\.go$|test/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/host/command/)
+        path: (_test\.go$|test/|/testing/|^examples/|^internal/lab/|^cloudconfig/|^cmd/internal/|^internal/host/command/)
       # Only the pure packages must do without a clock.
       - linters: [forbidigo]
         text: a pure package reads no clock
@@ -63,7 +63,7 @@ linters:
         twin:
           list-mode: lax
           files: ["${base-path}/internal/{container/twin,logs}/**"]
-          allow: [github.com/strakeproject/strake/unit$]
+          allow: [github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: "twin and logs serve unit/quadlet and other folders, so they import only package unit"}]
         raftstore:
           list-mode: lax
@@ -126,6 +126,7 @@ linters:
           files: ["${base-path}/kv/*.go", "${base-path}/kv/memory/*.go", "${base-path}/schedule/*.go", "${base-path}/unit/*.go", "!$test"]
           allow:
             - $gostd
+            - github.com/strakeproject/strake/internal/friend$
             - github.com/strakeproject/strake/internal/level$
             - github.com/strakeproject/strake/internal/text/usertext$
             - github.com/strakeproject/strake/internal/wait$

@@ -70,31 +70,6 @@ func ExampleLead() {
 	// it resigns
 }
 
-// register publishes the address of a service instance until ctx ends. The key has a
-// TTL, so it disappears soon after a crash. Refreshing the TTL wakes no watcher.
-func register(ctx context.Context, store kv.Store, key, addr string, ttl time.Duration) error {
-	if _, err := store.Set(ctx, key, addr, kv.SetOptions{TTL: ttl}); err != nil {
-		return err
-	}
-	tick := time.NewTicker(ttl / 3)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			_, err := store.Set(ctx, key, "", kv.SetOptions{TTL: ttl, Refresh: true})
-			if errors.Is(err, kv.ErrKeyNotFound) { // expired or deleted
-				_, err = store.Set(ctx, key, addr, kv.SetOptions{TTL: ttl})
-			}
-			if err != nil && ctx.Err() == nil {
-				return err
-			}
-		case <-ctx.Done():
-			_, err := store.Delete(context.WithoutCancel(ctx), key, kv.DeleteOptions{})
-			return err
-		}
-	}
-}
-
 // Register the instances of a service, and follow the list of them.
 func Example_serviceRegistration() {
 	store := memory.New()
@@ -104,7 +79,7 @@ func Example_serviceRegistration() {
 
 	var instance sync.WaitGroup
 	instance.Go(func() {
-		if err := register(ctx, store, "/services/web/1", "10.0.0.1:80", 30*time.Second); err != nil {
+		if err := kv.Register(ctx, store, "/services/web/1", "10.0.0.1:80", kv.RegisterOptions{}); err != nil {
 			log.Print(err)
 		}
 	})

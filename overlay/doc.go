@@ -41,4 +41,8 @@
 // A host writes a lease only if the lease has not changed since the host read it, so two
 // hosts never get the same subnet. A lease without TTL is a reservation by an operator. It
 // never expires.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package overlay

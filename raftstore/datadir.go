@@ -206,7 +206,7 @@ type FS interface {
 // RemoveLeftovers removes the snapshots that a member was sending or receiving when it crashed.
 // Open removes them too, but only after the log is open. Call RemoveLeftovers if the disk is
 // too full to open the log.
-func RemoveLeftovers(dir string) error {
+func (plumbing) RemoveLeftovers(dir string) error {
 	files := durable.OS()
 	names, err := files.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -16,14 +16,14 @@ func TestLeftoversGoAndTheStateStays(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := RemoveLeftovers(dir); err != nil {
+	if err := (plumbing{}).RemoveLeftovers(dir); err != nil {
 		t.Fatal(err)
 	}
 	left, err := durable.OS().List(dir)
 	if want := []string{"log", "state", "state-2-7"}; err != nil || !slices.Equal(left, want) {
 		t.Errorf("left: %q, %v, want %q", left, err, want)
 	}
-	if err := RemoveLeftovers(filepath.Join(dir, "none")); err != nil {
+	if err := (plumbing{}).RemoveLeftovers(filepath.Join(dir, "none")); err != nil {
 		t.Errorf("without a member: %v", err)
 	}
 }

@@ -50,4 +50,8 @@
 // [Open] takes a [LogStore] such as seglog, and a [Transport] such as httppeer, which you serve on the member's URL. Give
 // all members of a new cluster the same Config.Initial. A later member needs [Node.AddLearner], Config.Join and
 // [Node.Promote]. A restarted member finds its cluster in its directory. examples/counter does all that by hand.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package raftstore

@@ -149,6 +149,9 @@ func restore(ctx context.Context, r io.Reader, cfg *Config) error {
 		return err
 	}
 	err := readBackup(ctx, cfg, r, state)
+	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
+		err = fmt.Errorf("the backup is truncated: %w", err)
+	}
 	if err == nil {
 		err = cfg.verify(ctx, state) // an earlier version has copied its files unread
 	}
@@ -175,7 +178,7 @@ func readBackup(ctx context.Context, cfg *Config, r io.Reader, dir string) error
 		}
 		h, err := tr.Next()
 		if err != nil {
-			return fmt.Errorf("backup is truncated: %w", err)
+			return fmt.Errorf("read the backup: %w", err)
 		}
 		if h.Name == backupSums {
 			return checkSums(tr, got)

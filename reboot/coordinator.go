@@ -22,6 +22,12 @@ type Rebooter interface {
 	Reboot(ctx context.Context) error
 }
 
+// RebooterFunc is a function that serves as a [Rebooter].
+type RebooterFunc func(ctx context.Context) error
+
+// Reboot calls the function.
+func (f RebooterFunc) Reboot(ctx context.Context) error { return f(ctx) }
+
 // UpdateSource reports when this machine needs a reboot, for example after an update.
 type UpdateSource interface {
 	// WaitNeedReboot returns nil as soon as the machine needs a reboot.

@@ -40,4 +40,8 @@
 //
 // The hidden keys _slots, _baselines and _eviction beside each semaphore, and _halt beside the first one,
 // are additions, which locksmith ignores.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package reboot

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -446,7 +447,7 @@ func (s *Semaphore) write(ctx context.Context, st State, old reading) error {
 		_, err = s.store.Create(ctx, s.key, string(value), kv.CreateOptions{})
 	} else {
 		known, _ := json.Marshal(old.state) // cannot fail for this type
-		kept := kv.KeepUnknownFields(old.value, string(known), string(value))
+		kept := level.KeepUnknownFields(old.value, string(known), string(value))
 		_, err = s.store.CompareAndSwap(ctx, s.key, kept, kv.Condition{PrevIndex: old.modified}, kv.UpdateOptions{})
 	}
 	return err

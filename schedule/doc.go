@@ -35,4 +35,8 @@
 //
 // The comment of Compute has the principles of a plan, and the constants of [Code] have the
 // reasons why a machine refuses a unit.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package schedule

@@ -70,7 +70,7 @@ func (o Options) LeavesOut(volume string) bool { return o.NoCopies || isInAny(vo
 
 // AsksFor reports whether the options want backups of an outside folder.
 func (o Options) AsksFor(folder string) bool {
-	isAmongAll := slices.Contains(o.Backup, BackupAll) && !IsSystemFolder(folder)
+	isAmongAll := slices.Contains(o.Backup, BackupAll) && !plumbing{}.IsSystemFolder(folder)
 	return o.Copies > 0 || isAmongAll || isInAny(folder, o.Backup)
 }
 
@@ -81,7 +81,7 @@ func (p Profile) IsOutside(volume string) bool {
 }
 
 // IsSystemFolder reports whether a path has the programs, logs or caches of a machine, and no data of an application.
-func IsSystemFolder(name string) bool {
+func (plumbing) IsSystemFolder(name string) bool {
 	return slices.Contains([]string{"/etc", "/var", "/var/lib"}, name) || isInAny(name, []string{
 		"/bin", "/boot", "/lib", "/sbin", "/usr/bin", "/usr/lib", "/usr/sbin", "/usr/src",
 		"/var/cache", "/var/log", "/var/tmp",

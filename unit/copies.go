@@ -17,7 +17,7 @@ func (r *optionReader) copies(o *Options) {
 			r.fail(v, "cannot be used with Global")
 		case p.Unpinned:
 			r.fail(v, "cannot be used with Pin=no")
-		case p.Volumes == nil && len(PossibleData(string(r.name), r.file)) > 0:
+		case p.Volumes == nil && len(plumbing{}.PossibleData(string(r.name), r.file)) > 0:
 			r.fail(v, "needs Pin=first in a plain service")
 		}
 	}

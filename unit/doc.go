@@ -32,4 +32,8 @@
 //
 // A unit file can contain other files that it needs on its machine, for example
 // an environment file. See [File.WithFiles].
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API. The README lists the other stable packages.
 package unit

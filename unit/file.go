@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+
+	"github.com/strakeproject/strake/internal/friend"
 )
 
 // File is a parsed unit file: a list of options. It is immutable, so it is safe
@@ -16,9 +18,16 @@ import (
 // If the result of String is parsed again, the new File has the same options,
 // grouped by section.
 type File struct {
+	door
+
 	options []Option
 	lines   []int // line number of each option; nil for a file from NewFile
 }
+
+type door = friend.Door[plumbing]
+
+// plumbing has the rules that only the scheduler needs.
+type plumbing struct{}
 
 // Option is one assignment in a unit file. If Value continues on the next line,
 // it contains the backslash and the newline.

@@ -373,7 +373,7 @@ func appendNew[T comparable](list []T, more ...T) []T {
 
 // PossibleData returns the volumes that a unit would write if it had Pin=first. Unlike its Profile, it
 // includes the StateDirectory= and the "docker run -v" of a plain service.
-func PossibleData(name string, f *File) []Volume {
+func (plumbing) PossibleData(name string, f *File) []Volume {
 	pinned, _ := NewFile(append(f.Options(), Option{Section: fleetSection, Name: "Pin", Value: "first"})) // from a valid file
 	return slices.DeleteFunc(ProfileOf(name, pinned).Volumes, func(v Volume) bool { return v.ReadOnly })
 }

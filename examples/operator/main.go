@@ -14,7 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/record"
 )
 
 func main() {
@@ -37,7 +37,7 @@ func operate(ctx context.Context, fleet *api.Client) error {
 		}
 		webs := 0
 		for name, u := range status.Units {
-			if strings.HasPrefix(name, "web@") && u.Verdict.Kind == registry.Working {
+			if strings.HasPrefix(name, "web@") && u.Verdict.Kind == record.Working {
 				webs++
 			}
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -42,7 +43,7 @@ func Example() {
 		must(0, plan.Apply(ctx, client, deploy.WaitOptions{Grace: time.Millisecond}))
 		must(0, client.WaitForStatus(ctx, 0, func(s api.Status) bool {
 			_, hasSecond := s.Units["worker@2.service"]
-			return hasSecond == (webs == 2) && s.Units[fmt.Sprintf("worker@%d.service", webs)].Verdict.Kind == registry.Working
+			return hasSecond == (webs == 2) && s.Units[fmt.Sprintf("worker@%d.service", webs)].Verdict.Kind == record.Working
 		}))
 		fmt.Println("workers:", webs)
 	}

@@ -1,4 +1,5 @@
 // Package level names the cluster levels that several capabilities ask for. kv.MaxLevel lists all levels.
+// It also lets a version change a record that has fields of a later one.
 package level
 
 import "fmt"

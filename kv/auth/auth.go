@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/friend"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -403,7 +404,7 @@ func (a *Authority) change(ctx context.Context, what string, f func(*state) (*st
 		}
 		var ev kv.Event
 		if old.exists {
-			value := kv.KeepUnknownFields(old.state.stored, old.state.encode(), next.encode())
+			value := level.KeepUnknownFields(old.state.stored, old.state.encode(), next.encode())
 			ev, err = a.cfg.Store.CompareAndSwap(ctx, stateKey, value, kv.Condition{PrevIndex: old.index}, kv.UpdateOptions{})
 		} else {
 			ev, err = a.cfg.Store.Create(ctx, stateKey, next.encode(), kv.CreateOptions{})

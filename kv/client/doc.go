@@ -32,4 +32,8 @@
 // event. So no event is lost between polls, even if the client switches to another endpoint.
 // A watch ends when its context ends. It fails with [kv.ErrHistoryCleared] if the next event
 // is no longer in the history of the server.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package client

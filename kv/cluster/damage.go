@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/internal/text/flagtext"
 	"github.com/strakeproject/strake/internal/wait"
@@ -125,7 +126,7 @@ func (c *controller) forgetDamage() {
 	c.rating.Store(nil)
 }
 
-// A rating is one run of member.Remains.
+// A rating is one run of Remains in package member.
 type rating struct {
 	done   chan struct{}
 	points uint64 // valid when done is closed
@@ -134,7 +135,7 @@ type rating struct {
 // ratingPatience keeps a survey within its time limit. Otherwise this machine would count as lost.
 const ratingPatience = 5 * time.Second
 
-// rankRemains returns the epoch and the result of member.Remains. That reads the whole store, so it runs
+// rankRemains returns the epoch and the result of Remains in package member. That reads the whole store, so it runs
 // once for each damage, and may outlast a survey.
 func (c *controller) rankRemains(ctx context.Context) (position, error) {
 	fresh := &rating{done: make(chan struct{})}
@@ -155,7 +156,7 @@ func (c *controller) rankRemains(ctx context.Context) (position, error) {
 func (c *controller) rate(r *rating) {
 	ctx, cancel := c.untilStop(context.Background())
 	defer cancel()
-	points, err := member.Remains(ctx, c.cfg.dataDir())
+	points, err := friend.Of(new(member.Member)).Remains(ctx, c.cfg.dataDir())
 	if err != nil {
 		c.rating.CompareAndSwap(r, nil)
 		return

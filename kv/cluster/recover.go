@@ -67,7 +67,7 @@ const (
 	// A recovery raises the version of the list of machines to a multiple of versionsPerEpoch. So its list
 	// wins against all lists of the old store.
 	versionsPerEpoch = 1 << 32
-	// skippedIndexes exceeds the number of writes that the source may have missed, see member.SkipIndexes.
+	// skippedIndexes exceeds the number of writes that the source may have missed, see SkipIndexes of package member.
 	skippedIndexes  = 1_000_000_000
 	recoveryTimeout = 10 * time.Minute
 )
@@ -286,7 +286,7 @@ func (c *controller) copyStore(ctx context.Context, salvages bool) (losses []str
 	if salvages {
 		losses, err = member.Salvage(ctx, c.cfg.dataDir(), cfg)
 	} else if err = member.CopyDir(ctx, c.cfg.dataDir(), cfg); err == nil {
-		err = member.SkipIndexes(ctx, cfg, skippedIndexes)
+		err = friend.Of(new(member.Member)).SkipIndexes(ctx, cfg, skippedIndexes)
 	}
 	if err != nil {
 		return nil, err

@@ -27,4 +27,8 @@
 //
 // A user needs the permission to read and write a prefix. If the user cannot read the keys above it, Store does not
 // check that these are no files.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package etcdv3

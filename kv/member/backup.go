@@ -68,7 +68,7 @@ func copyDir(ctx context.Context, from string, to Config, check func(*Config, co
 // SkipIndexes raises the store index of a copy by n, and deletes its history. Call it after CopyDir or
 // Restore, if running clients may have seen writes that the copy lacks. Their watches then end with
 // kv.ErrHistoryCleared, and no index is used twice. The same holds for the revisions of the v3 key space.
-func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
+func (plumbing) SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 	if has, err := Exists(copied.DataDir); err != nil || !has {
 		return cmp.Or(err, fmt.Errorf("%s holds no member", copied.DataDir))
 	}

@@ -44,4 +44,8 @@
 //
 // Clients see expiration times in the leader's wall time. After a wrong wall clock is set
 // right, the next write also corrects the expiration times.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package member

@@ -174,7 +174,7 @@ func (c *Config) openLog(ctx context.Context) (raftstore.LogStore, error) {
 		return log, err
 	}
 	c.Logger.Warn("disk is full, removing incomplete snapshots", "err", err)
-	if err := raftstore.RemoveLeftovers(c.memberDir()); err != nil {
+	if err := friend.Of(new(raftstore.Node)).RemoveLeftovers(c.memberDir()); err != nil {
 		return nil, err
 	}
 	return seglog.Open(ctx, cfg)

@@ -31,7 +31,7 @@ func Salvage(ctx context.Context, from string, to Config) (losses []string, err 
 	defer undoMkdir(to.DataDir)()
 	losses, err = to.salvage(ctx, &source)
 	if err == nil {
-		err = SkipIndexes(ctx, to, 1_000_000_000)
+		err = plumbing{}.SkipIndexes(ctx, to, 1_000_000_000)
 	}
 	return losses, to.completeRestore(ctx, err)
 }
@@ -39,7 +39,7 @@ func Salvage(ctx context.Context, from string, to Config) (losses []string, err 
 // Remains rates the data directory of a stopped member as a source for Salvage. Of the damaged members of one
 // cluster, take the one with the highest result. Each key that a member has lost, and each log entry that it lacks,
 // costs one point. Remains reads all files, and changes none.
-func Remains(ctx context.Context, dataDir string) (points uint64, err error) {
+func (plumbing) Remains(ctx context.Context, dataDir string) (points uint64, err error) {
 	source := Config{DataDir: dataDir}
 	var records, last uint64
 	if dir, err := source.damagedStateDir(); err == nil {

@@ -188,7 +188,7 @@ func TestABackupHasBothKeySpaces(t *testing.T) {
 	}
 
 	copied, fromFile, fromDir, fromDump := member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}
-	if err := errors.Join(member.CopyDir(ctx, from.DataDir, copied), member.SkipIndexes(ctx, copied, 100)); err != nil {
+	if err := errors.Join(member.CopyDir(ctx, from.DataDir, copied), friend.Of(new(member.Member)).SkipIndexes(ctx, copied, 100)); err != nil {
 		t.Fatal(err)
 	}
 	skipped := open(copied)

@@ -7,6 +7,10 @@
 // It behaves like a cluster and passes the same tests, but has no replication, disk or network. The
 // code is also a short description of the v2 key space: a tree of nodes, a list of the last changes,
 // and one mutex. store.go contains the operations and TTLs, watch.go the watches, and lease.go the leases.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package memory
 
 import (

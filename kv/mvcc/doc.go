@@ -25,4 +25,8 @@
 //
 // Results and events may share memory with other results and events. Do not modify their keys and values.
 // The store keeps no index of the keys in memory, so it opens at once.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package mvcc

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -193,7 +194,7 @@ func (id plumbing) Replace(ctx context.Context, store kv.Store, machines []Machi
 // it runs the callback again, which must then accept its own change.
 func (id *Identity) update(ctx context.Context, store kv.Store, change func(*list) error) error {
 	for {
-		level := id.Level()
+		known := id.Level()
 		ev, err := store.Get(ctx, listKey, kv.GetOptions{Quorum: true})
 		if err != nil {
 			return fmt.Errorf("read the list of machines: %w", err)
@@ -203,12 +204,12 @@ func (id *Identity) update(ctx context.Context, store kv.Store, change func(*lis
 			return err
 		}
 		before := l.encode()
-		l.Level = max(l.Level, level) // a salvaged store may lack the field
+		l.Level = max(l.Level, known) // a salvaged store may lack the field
 		if err := change(&l); err != nil || l.encode() == before {
 			return err
 		}
 		l.Version++
-		value := kv.KeepUnknownFields(ev.Node.Value, before, l.encode())
+		value := level.KeepUnknownFields(ev.Node.Value, before, l.encode())
 		switch _, err := store.CompareAndSwap(ctx, listKey, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{}); {
 		case err == nil:
 			_, _ = id.adopt(l.encode()) // see errNotSaved

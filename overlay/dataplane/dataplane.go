@@ -8,6 +8,10 @@
 //
 // It needs the capability CAP_NET_ADMIN. If another program deletes or changes a device, a route or a
 // rule, the network repairs it.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package dataplane
 
 import (

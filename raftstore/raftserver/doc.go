@@ -25,7 +25,7 @@
 //   - To replace a member that has lost its directory, remove it, and let it join again.
 //   - To restart a member, Dir and StateMachine are enough, and the files for TLS.
 //   - To give a member a new address, restart it with the new URL.
-//   - If all addresses change, also give each member the new list, as Initial or as Join. Names of DNS spare you that.
+//   - If all addresses change, also give each member the new list, as Initial or as Join. DNS names spare you that.
 //
 // # The bad day
 //
@@ -36,4 +36,8 @@
 //
 // With a CAFile, each holder of a certificate from that authority may join, at a host that its certificate names. So give
 // the cluster an authority of its own. Without TLS, each host that reaches a member may join, read and write.
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package raftserver

@@ -186,7 +186,7 @@ func TestASettingWithoutAnEffectIsRefused(t *testing.T) {
 		"only this member's URL":           {URL: own, Join: []string{own}},
 		"set Config.Listener":              {URL: "http://0.0.0.0:2380", Join: []string{own}},
 		"for a running one":                {URL: own, Initial: []string{own}, Join: []string{own}},
-		"has a field that Open sets itsel": {URL: own, Raft: raftstore.Config{Name: "a"}},
+		"has a field that Open sets itsel": {URL: own, Initial: []string{own}, Raft: raftstore.Config{Name: "a"}},
 	} {
 		cfg.Dir = t.TempDir()
 		_, err := open(t.Context(), t, cfg)

@@ -5,6 +5,10 @@
 //	cfg.Source = probe.Poll{Checks: []probe.Func{probe.RebootRequired("/")}}
 //	cfg.Drain = probe.Command("lb-admin disable $(hostname)")
 //	cfg.Ready = probe.All(probe.Systemd("running"), probe.HTTP(healthURL))
+//
+// # Stability
+//
+// This package is stable: later versions only add to its API.
 package probe
 
 import (

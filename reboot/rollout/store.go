@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/host/oschannel"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -89,7 +90,7 @@ func swap[T Machine | Rollout](ctx context.Context, store kv.Store, c Cluster, k
 	switch err = errors.Join(err, errOld, errBefore); {
 	case err != nil:
 	case exists:
-		value := kv.KeepUnknownFields(n.Value, string(before), string(after), "version")
+		value := level.KeepUnknownFields(n.Value, string(before), string(after), "version")
 		_, err = store.CompareAndSwap(ctx, key, value, kv.Condition{PrevIndex: n.ModifiedIndex}, kv.UpdateOptions{})
 	default:
 		_, err = store.Create(ctx, key, string(after), kv.CreateOptions{})

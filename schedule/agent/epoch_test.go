@@ -148,7 +148,9 @@ func TestAStartMayMountItsData(t *testing.T) {
 		w.Deploy(fakecluster.DbOnM1 + "[X-Model]\nMounts=yes\n")
 		w.PowerOff("m1")
 		right := w.Swap("m1", "/srv/wal", fakecluster.DataCopy{})
-		w.Locked(func() { w.Hidden = map[fakecluster.Place]fakecluster.DataCopy{{"m1", "/srv/wal"}: right} })
+		w.Locked(func() {
+			w.Hidden = map[fakecluster.Place]fakecluster.DataCopy{{Machine: "m1", Volume: "/srv/wal"}: right}
+		})
 		w.PowerOn("m1")
 		w.Want(w.Problems()+w.Where(fakecluster.DB), "m1")
 

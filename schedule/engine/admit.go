@@ -9,10 +9,10 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/record"
-	"github.com/strakeproject/strake/unit"
 )
 
 // This file decides which units move together, and where to.
@@ -133,7 +133,7 @@ func (mv *mover) whyStay(m record.Move) string {
 		switch home := mv.layout.Home(u.Name); {
 		case home.Reason != "":
 			return home.Reason
-		case len(unit.PossibleData(u.Name, u.File))+len(u.File.Values("Service", "ReadWritePaths")) > 0:
+		case len(stored.PossibleData(u.Name, u.File))+len(u.File.Values("Service", "ReadWritePaths")) > 0:
 			return u.Name + " may have data on its machine"
 		case u.Profile.Job:
 			return "it is tied to the job " + u.Name

@@ -186,7 +186,7 @@ func TestAChangeOfHostRestartsNothing(t *testing.T) {
 func TestAStopWaitsForADownloadWhileTheSiteIsServed(t *testing.T) {
 	t.Parallel()
 	fakecluster.Run(t, func(w *fakecluster.World) {
-		w.Sites = &fakecluster.ModelSites{w, new(atomic.Int32)}
+		w.Sites = &fakecluster.ModelSites{World: w, Downloads: new(atomic.Int32)}
 		v := serveOnlyInstance(w)
 		w.Sites.Downloads.Store(1)
 		time.AfterFunc(20*time.Second, func() {

@@ -26,7 +26,7 @@ func siteFiles(web, api string) string {
 }
 
 func deploySite(w *fakecluster.World, web, api string) {
-	w.Sites = &fakecluster.ModelSites{w, new(atomic.Int32)}
+	w.Sites = &fakecluster.ModelSites{World: w, Downloads: new(atomic.Int32)}
 	w.FolderName = "shop"
 	w.EnableServices(nil)
 	w.Deploy(siteFiles(web, api))

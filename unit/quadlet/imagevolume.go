@@ -134,7 +134,7 @@ func (r *Runner) adoptAhead(ctx context.Context, next unit.Unit) error {
 	if q := r.quadlet(next.Name); q == nil || q.Definition != "" {
 		return nil
 	}
-	if _, err := (friend.Of(r)).AdoptVolumes(ctx, next); err != nil {
+	if _, err := friend.Of(r).AdoptVolumes(ctx, next); err != nil {
 		return &unit.LackError{Reason: err.Error()} // only a lack stops a rollout
 	}
 	return nil

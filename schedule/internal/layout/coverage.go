@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -61,7 +62,7 @@ func CoverageOf(v record.Volume, groups record.VolumeGroups, find func(name stri
 		return NotCovered
 	case slices.ContainsFunc(writers, isAsked):
 		return CoveredInPlace
-	case unit.IsSystemFolder(v.Name):
+	case stored.IsSystemFolder(v.Name):
 		return NotCovered
 	case wasSaved:
 		return CoveredInPlace

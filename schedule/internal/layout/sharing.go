@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/container/composefile"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -16,7 +17,7 @@ import (
 func DataWrittenBy(u record.Unit) (all []unit.Volume) {
 	for _, v := range u.Profile.WithState().Volumes {
 		isWritten := !v.ReadOnly && !slices.Contains(u.Profile.OnlyRead, v.Name)
-		if isWritten && !unit.IsSystemFolder(v.Name) {
+		if isWritten && !stored.IsSystemFolder(v.Name) {
 			all = append(all, v)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/base/invalid"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -159,7 +160,7 @@ func (l *Layout) CheckVolumeMove(m record.Move) error {
 			return invalid.Errorf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.Home != "" && u.data == "":
 			return invalid.Errorf("%s would have to move, too, but %s", u.Name, u.whyHome())
-		case u.Home == "" && u.Machine != "" && !u.IsFree() && len(unit.PossibleData(u.Name, u.File)) > 0:
+		case u.Home == "" && u.Machine != "" && !u.IsFree() && len(stored.PossibleData(u.Name, u.File)) > 0:
 			return invalid.Errorf("%s would move without its data: add Pin=first to its [X-Fleet] to copy that, too, or Pin=no", u.Name)
 		}
 	}

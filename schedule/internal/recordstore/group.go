@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/data/transition"
 	"github.com/strakeproject/strake/schedule/internal/layout"
@@ -101,7 +102,7 @@ func update[T any](ctx context.Context, r *Registry, key string, change func(*T)
 		case isNew:
 			_, err = r.create(ctx, key, after, ttl)
 		default:
-			_, err = r.compareAndSwap(ctx, key, kv.KeepUnknownFields(ev.Node.Value, before, after, ids...), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, ttl)
+			_, err = r.compareAndSwap(ctx, key, level.KeepUnknownFields(ev.Node.Value, before, after, ids...), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, ttl)
 		}
 		if !conditionFailed(err) && !errors.Is(err, kv.ErrKeyExists) {
 			return err

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/internal/releases/release"
@@ -75,7 +76,7 @@ func (r *Registry) SetHistory(ctx context.Context, h release.History) (err error
 		err = r.compareAndDelete(ctx, key, unchanged)
 	default:
 		before := encode(decodeHistory(&kv.Node{Value: h.Stored.Value}))
-		_, err = r.compareAndSwap(ctx, key, kv.KeepUnknownFields(h.Stored.Value, before, encode(h), "number"), unchanged, 0)
+		_, err = r.compareAndSwap(ctx, key, level.KeepUnknownFields(h.Stored.Value, before, encode(h), "number"), unchanged, 0)
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
 		return record.ErrStaleRelease

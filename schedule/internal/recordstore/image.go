@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -256,7 +257,7 @@ func (r *Registry) updateImages(ctx context.Context, h unit.Hash, change func(im
 		case isNew:
 			_, err = r.create(ctx, key, encode(v), 0)
 		default:
-			_, err = r.compareAndSwap(ctx, key, kv.KeepUnknownFields(ev.Node.Value, before, encode(v)), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
+			_, err = r.compareAndSwap(ctx, key, level.KeepUnknownFields(ev.Node.Value, before, encode(v)), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
 		}
 		if !conditionFailed(err) && !errors.Is(err, kv.ErrKeyExists) {
 			return v, err

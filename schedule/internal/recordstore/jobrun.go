@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/data/datamark"
@@ -73,7 +74,7 @@ func (r *Registry) setRuns(ctx context.Context, u record.Unit, next jobRuns) (er
 	if key := r.keys.key(unitsDir, u.Name, runsKey); u.Stored.Runs.Index == 0 {
 		_, err = r.create(ctx, key, encode(next), 0)
 	} else {
-		value := kv.KeepUnknownFields(u.Stored.Runs.Value, encode(jobRuns{Runs: u.Runs}), encode(next), "hash")
+		value := level.KeepUnknownFields(u.Stored.Runs.Value, encode(jobRuns{Runs: u.Runs}), encode(next), "hash")
 		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: u.Stored.Runs.Index}, 0)
 	}
 	return err

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
@@ -73,7 +74,7 @@ func (r *Registry) SetMove(ctx context.Context, m record.Move) (err error) {
 	}
 	key, value := r.keys.key(movesDir, procedure.MoveKey(m)), encode(next)
 	if old := decodeMove(&kv.Node{Value: m.Stored.Value}); old != nil {
-		value = kv.KeepUnknownFields(m.Stored.Value, encode(moveValue{*old, old.Changed}), value)
+		value = level.KeepUnknownFields(m.Stored.Value, encode(moveValue{*old, old.Changed}), value)
 	}
 	if m.Stored.Index == 0 {
 		_, err = r.create(ctx, key, value, moveTTL(m))

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
@@ -115,7 +116,7 @@ func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []record.Unit
 		before := encode(v)
 		v.Used = now.Now
 		v.IsDated = true
-		_, err := r.compareAndSwap(ctx, n.Key, kv.KeepUnknownFields(n.Value, before, encode(v)), unchanged, 0)
+		_, err := r.compareAndSwap(ctx, n.Key, level.KeepUnknownFields(n.Value, before, encode(v)), unchanged, 0)
 		return err
 	case now.Age(v.Used) <= loadedLife:
 		return nil

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
@@ -46,7 +47,7 @@ func encodeRollout(r record.Rollout) string {
 	if json.Unmarshal([]byte(r.Stored.Value), &old) != nil {
 		return encode(v)
 	}
-	return kv.KeepUnknownFields(r.Stored.Value, encode(old), encode(v))
+	return level.KeepUnknownFields(r.Stored.Value, encode(old), encode(v))
 }
 
 // decodeRollout returns nil if the value is invalid.
@@ -203,7 +204,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return err
 	}
-	object = kv.KeepUnknownFields(ev.Node.Value, encode(o), object)
+	object = level.KeepUnknownFields(ev.Node.Value, encode(o), object)
 	_, err = r.write(ctx, "swap", key, f, func(ctx context.Context) (kv.Event, error) {
 		return r.store.CompareAndSwap(ctx, key, object, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{})
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/unit"
@@ -54,7 +55,7 @@ func (r *Registry) tryBindState(ctx context.Context, name string) error {
 	if after.Tied { // else all links are old
 		after.Old = append(stored.LinkNames(unit.Links{Volumes: unit.ProfileOf(name, f).State}), before.Old...)
 	}
-	value := kv.KeepUnknownFields(ev.Node.Value, encode(before), encode(after))
+	value := level.KeepUnknownFields(ev.Node.Value, encode(before), encode(after))
 	_, err = r.write(ctx, "swap", key, f, func(ctx context.Context) (kv.Event, error) {
 		return r.store.CompareAndSwap(ctx, key, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{})
 	})

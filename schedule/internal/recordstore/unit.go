@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/base/invalid"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
@@ -83,7 +84,7 @@ func (r *Registry) replaceUnit(ctx context.Context, name string, f *unit.File, d
 			return old, err
 		}
 		if o, err := decodeUnitObject(old.Node.Value); err == nil {
-			value = kv.KeepUnknownFields(old.Node.Value, encode(o), value)
+			value = level.KeepUnknownFields(old.Node.Value, encode(o), value)
 		}
 		return r.store.Update(ctx, key, value, kv.UpdateOptions{})
 	})

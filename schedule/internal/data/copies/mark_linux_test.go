@@ -125,7 +125,7 @@ func TestABackupInPlaceKnowsItsJobs(t *testing.T) {
 
 func TestThePlanSaysIfTheDataIsNewerThanTheProgram(t *testing.T) {
 	fakecluster.RunPools(t, func(p *fakecluster.Pools) {
-		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(p.Registry), Backend: backend.Sources{Backups: fakecluster.BackupsOf{p.Keepers["m3"]}}})
+		server, err := api.NewServer(api.ServerConfig{Registry: (*registry.Registry)(p.Registry), Backend: backend.Sources{Backups: fakecluster.BackupsOf{Keeper: p.Keepers["m3"]}}})
 		p.OK(err)
 		client, err := server.Client(api.ClientConfig{})
 		p.OK(err)

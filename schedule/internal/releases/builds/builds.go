@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/unit"
 )
@@ -76,7 +77,7 @@ func AddSource(ctx context.Context, store kv.Store, id, source string) error {
 		if stored.Key == "" {
 			_, err = store.Create(ctx, key, r.encode(), kv.CreateOptions{})
 		} else {
-			value := kv.KeepUnknownFields(stored.Value, before, r.encode())
+			value := level.KeepUnknownFields(stored.Value, before, r.encode())
 			_, err = store.CompareAndSwap(ctx, key, value, kv.Condition{PrevIndex: stored.ModifiedIndex}, kv.UpdateOptions{})
 		}
 		if err == nil {

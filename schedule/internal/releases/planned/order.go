@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -43,7 +44,7 @@ func WhyOneRun(all []record.Unit, files ...record.Unit) string {
 		return "its order is stop-first"
 	}
 	for _, u := range files {
-		data := unit.PossibleData(u.Name, u.File)
+		data := stored.PossibleData(u.Name, u.File)
 		switch {
 		case u.Options.AtMostOnce > 0:
 			return "it has AtMostOnce="
@@ -67,7 +68,7 @@ func WhyOneMachine(all, group []record.Unit) string {
 			return u.Name + " has AtMostOnce="
 		case len(u.Options.MachineOf) > 0:
 			return u.Name + " has MachineOf="
-		case len(unit.PossibleData(u.Name, u.File)) > 0:
+		case len(stored.PossibleData(u.Name, u.File)) > 0:
 			return u.Name + " writes data"
 		case NetworkVolumeOf(u, all) != "":
 			return u.Name + " writes a network volume"

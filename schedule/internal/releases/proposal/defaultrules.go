@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 	"github.com/strakeproject/strake/schedule/record"
@@ -146,24 +147,6 @@ func poolOwnData(next, stored record.Unit) safeDefault {
 	return d
 }
 
-// saveNewFolders includes the outside folders of a unit in the backups. It leaves the choice to the user if the
-// stored unit has such a folder without backups, so that no upgrade uploads it.
-func saveNewFolders(next, stored record.Unit) safeDefault {
-	hasFolder := func(u record.Unit) bool {
-		return slices.ContainsFunc(writtenVolumes(u), func(v unit.Volume) bool {
-			return u.Profile.IsOutside(v.Name) && !unit.IsSystemFolder(v.Name) && !u.Options.LeavesOut(v.Name)
-		})
-	}
-	wasSaved := stored.Options.Copies > 0 || slices.Contains(stored.Options.Backup, unit.BackupAll)
-	switch {
-	case next.Options.Copies > 0, next.Profile.Unpinned, !hasFolder(next):
-		return safeDefault{}
-	case hasFolder(stored) && !wasSaved:
-		return safeDefault{}
-	}
-	return safeDefault{value: unit.BackupAll, needsGuard: true}
-}
-
 func writtenVolumes(u record.Unit) (all []unit.Volume) {
 	for _, v := range u.Profile.WithState().Volumes {
 		if !v.ReadOnly {
@@ -171,4 +154,22 @@ func writtenVolumes(u record.Unit) (all []unit.Volume) {
 		}
 	}
 	return all
+}
+
+// saveNewFolders includes the outside folders of a unit in the backups. It leaves the choice to the user if the
+// stored unit has such a folder without backups, so that no upgrade uploads it.
+func saveNewFolders(next, former record.Unit) safeDefault {
+	hasFolder := func(u record.Unit) bool {
+		return slices.ContainsFunc(writtenVolumes(u), func(v unit.Volume) bool {
+			return u.Profile.IsOutside(v.Name) && !stored.IsSystemFolder(v.Name) && !u.Options.LeavesOut(v.Name)
+		})
+	}
+	wasSaved := former.Options.Copies > 0 || slices.Contains(former.Options.Backup, unit.BackupAll)
+	switch {
+	case next.Options.Copies > 0, next.Profile.Unpinned, !hasFolder(next):
+		return safeDefault{}
+	case hasFolder(former) && !wasSaved:
+		return safeDefault{}
+	}
+	return safeDefault{value: unit.BackupAll, needsGuard: true}
 }

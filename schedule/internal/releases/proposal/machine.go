@@ -8,6 +8,7 @@ import (
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/net/sockets"
 	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/releases/release"
 	"github.com/strakeproject/strake/schedule/internal/sites/traffic"
@@ -64,7 +65,7 @@ func checkPools(o *outcome) {
 			mayGetImageVolume := composefile.HasService(member.File) && member.Hash != o.Units[name].Hash
 			hasData = hasData || mayGetImageVolume || slices.ContainsFunc(member.Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly })
 			isLoose := l.Home(name).Reason == "" && member.Profile.Volumes == nil && !member.Profile.Unpinned
-			if isLoose && len(unit.PossibleData(name, member.File)) > 0 {
+			if isLoose && len(stored.PossibleData(name, member.File)) > 0 {
 				o.note(at, "the data of %s gets no copies, and keeps the group from moving: add Pin=first or Pin=no to that unit", name)
 			}
 		}

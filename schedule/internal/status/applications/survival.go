@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/base/label"
+	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/record"
@@ -217,7 +218,7 @@ func (j *judge) caveatsOfUnit(u record.UnitSummary, lost string) (all []caveat) 
 	case home.Reason != "":
 		return []caveat{about(caveatBound, home.Reason)}
 	}
-	if home.Machine == "" && len(unit.PossibleData(u.Name, u.File)) > 0 {
+	if home.Machine == "" && len(stored.PossibleData(u.Name, u.File)) > 0 {
 		all = append(all, about(caveatDataLeft, ""))
 	}
 	if hasSubstitute && !isPooled {

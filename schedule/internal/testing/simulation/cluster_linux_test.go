@@ -130,7 +130,7 @@ func (s *simulation) addHost(cfg *agent.Config) {
 		},
 	})
 	s.hosts[id] = h
-	sources := backend.Sources{Images: s.World, Backups: fakecluster.BackupsOf{s.Keepers[id]}, Sizes: s.Keepers[id], Findings: findingsOf{s, reg, id}}
+	sources := backend.Sources{Images: s.World, Backups: fakecluster.BackupsOf{Keeper: s.Keepers[id]}, Sizes: s.Keepers[id], Findings: findingsOf{s, reg, id}}
 	sources.Outdated = window{s, id}.findSilent
 	server, err := api.NewServer(api.ServerConfig{Registry: cfg.Registry, Backend: sources})
 	s.OK(err)

@@ -1,10 +1,10 @@
-package kv_test
+package level_test
 
 import (
 	"encoding/json"
 	"testing"
 
-	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/internal/level"
 )
 
 var changes = []struct{ what, stored, before, after, want string }{
@@ -23,7 +23,7 @@ var changes = []struct{ what, stored, before, after, want string }{
 
 func TestAChangeKeepsUnknownFields(t *testing.T) {
 	for _, c := range changes {
-		if got := kv.KeepUnknownFields(c.stored, c.before, c.after, "id"); got != c.want {
+		if got := level.KeepUnknownFields(c.stored, c.before, c.after, "id"); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.what, got, c.want)
 		}
 	}
@@ -49,7 +49,7 @@ func FuzzKeepUnknownFields(f *testing.F) {
 			return string(b)
 		}
 		before, after := recode(stored), recode(changed)
-		if got := kv.KeepUnknownFields(stored, before, after, "ID"); before != "" && recode(got) != after {
+		if got := level.KeepUnknownFields(stored, before, after, "ID"); before != "" && recode(got) != after {
 			t.Errorf("%s changed to %s is %s", stored, after, got)
 		}
 	})
