@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/godbus/dbus/v5"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -161,7 +162,7 @@ func TestFlanneldReplacesFlannelHostByHostOnEtcd(t *testing.T) {
 	var hosts [3]*netlab.Host
 	for n := 1; n <= 2; n++ {
 		h := must(s.network.AddHost(fmt.Sprint("h", n)))
-		s.awaitText(`^$`, s.shell(h, fmt.Sprintf(`ip link add flannel.1 address 02:00:00:00:00:0%d mtu 1400 up type vxlan id 1 local %s dstport 8472 nolearning
+		s.awaitText(`^$`, s.shell(h, fmt.Sprintf(`ip link add flannel.1 address 02:00:00:00:00:0%d mtu 1400 up type vxlan id 1 local %s dev eth0 dstport 8472 nolearning
 			ip address add 10.5.%[1]d.0/32 dev flannel.1`, n, h.Addr())))
 		value := `{"PublicIP":"%s","PublicIPv6":null,"BackendType":"vxlan","BackendData":{"VNI":1,"VtepMAC":"02:00:00:00:00:0%d"}}`
 		s.put(fmt.Sprintf("%s10.5.%d.0-24", subnets, n), fmt.Sprintf(value, h.Addr(), n), clientv3.WithLease(must(s.root.Grant(t.Context(), 86400)).ID))
@@ -192,16 +193,38 @@ func TestFlanneldReplacesFlannelHostByHostOnEtcd(t *testing.T) {
 	s.awaitText(`^$`, s.shell(hosts[2], "ip route show 10.5.1.0/24"))
 }
 
+// startLogind starts a private bus with a stand-in for logind. The channel reports each request to reboot.
+func (s *site) startLogind() (address string, reboots <-chan struct{}) {
+	t := s.T
+	address = "unix:path=" + t.TempDir() + "/bus"
+	s.start(s.server, "bus", exec.Command(program(t, "dbus-daemon"), "--session", "--nofork", "--address", address))
+	var bus *dbus.Conn
+	await(t, "the bus", func(context.Context) (err error) {
+		bus, err = dbus.Connect(address)
+		return err
+	})
+	t.Cleanup(func() { bus.Close() })
+	asked := make(chan struct{}, 100)
+	none := func() ([]struct{ Name string }, *dbus.Error) { return nil, nil }
+	must(0, bus.ExportMethodTable(map[string]any{
+		"ListInhibitors": none,
+		"ListSessions":   none,
+		"Reboot":         func(bool) *dbus.Error { asked <- struct{}{}; return nil },
+	}, "/org/freedesktop/login1", "org.freedesktop.login1.Manager"))
+	must(bus.RequestName("org.freedesktop.login1", 0))
+	return address, asked
+}
+
 func TestLocksmithdTakesItsTurnOnEtcd(t *testing.T) {
 	s := newSite(t, "./cmd/locksmithd", "./cmd/locksmithctl")
+	bus, reboots := s.startLogind()
 	h, root := must(s.network.AddHost("h")), t.TempDir()
 	must(0, os.Mkdir(root+"/etc", 0o755))
 	must(0, os.WriteFile(root+"/etc/machine-id", []byte("mine\n"), 0o644))
 	must(0, os.WriteFile(root+"/systemctl", []byte("#!/bin/sh\necho running\n"), 0o755))
 	command := func(program string, args ...string) *exec.Cmd {
 		cmd := s.command(program, "--endpoint", "locksmith", args...)
-		// Without a bus, the daemon tries to reboot for ever.
-		cmd.Env = []string{"PATH=" + root + ":/usr/bin:/bin", "LOCKSMITH_ROOT=" + root, "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nonexistent"}
+		cmd.Env = []string{"PATH=" + root + ":/usr/bin:/bin", "LOCKSMITH_ROOT=" + root, "DBUS_SYSTEM_BUS_ADDRESS=" + bus}
 		return cmd
 	}
 	control := func(args ...string) func() string {
@@ -210,21 +233,29 @@ func TestLocksmithdTakesItsTurnOnEtcd(t *testing.T) {
 	log := func() string { return string(must(os.ReadFile(s.dir + "/locksmithd.log"))) }
 
 	s.awaitText(`^$`, control("lock", "--ttl", "1h", "other"))
-	daemon := s.start(h, "locksmithd", command("locksmithd", "--strategy", "etcd-lock", "--need-reboot-command", "true",
-		"--drain-command", "sleep 600"))
+	daemon := s.start(h, "locksmithd", command("locksmithd", "--strategy", "etcd-lock", "--need-reboot-command", "true"))
 	s.awaitText("semaphore is at 0", log)
 	s.disturb()
+	if len(reboots) > 0 {
+		t.Fatal("the machine has rebooted without a slot")
+	}
 	s.awaitText(`^$`, control("unlock", "other"))
+	s.awaitText("1", func() string { return fmt.Sprint(len(reboots)) })
+	daemon.Kill()
 	s.awaitText(`Available: 0\n(?s:.*)\nmine\n`, control("status"))
 
-	// The machine keeps its slot without its leases, and gives it back after its boot.
+	// The lease goes while the machine is down. That halts all reboots.
 	for _, lease := range must(s.root.Leases(t.Context())).Leases {
 		must(s.root.Revoke(t.Context(), lease.ID))
 	}
 	s.disturb()
-	s.awaitText("semaphore is at 0|halted", control("lock", "other"))
-	daemon.Kill()
+	if got := control("lock", "other")(); !strings.Contains(got, "exit status") {
+		t.Fatalf("another machine has got a slot: %q", got)
+	}
 	s.start(h, "locksmithd", command("locksmithd", "--strategy", "etcd-lock"))
+	s.awaitText("Unlocked existing lock", log)
+	s.awaitText("halted: mine: did not complete its reboot", control("status"))
+	control("resume")()
 	s.awaitText(`Available: 1\n`, control("status"))
 }
 

@@ -4,6 +4,7 @@ go 1.27.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
+	github.com/godbus/dbus/v5 v5.2.4
 	github.com/strakeproject/strake v0.0.0
 	go.etcd.io/etcd/api/v3 v3.7.5
 	go.etcd.io/etcd/client/v3 v3.7.5
