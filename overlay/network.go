@@ -99,6 +99,8 @@ type Status struct {
 	LastSync time.Time
 	// BackendError is the error of the backend while it fails.
 	BackendError string
+	// ConfigError says in PhaseConfig why there is no config.
+	ConfigError string
 	// ConfigWarning names the keys of the network config that are unknown and have no effect.
 	ConfigWarning string
 }
@@ -208,10 +210,13 @@ func (n *Network) Run(ctx context.Context) error {
 	if n.cfg.Notify != nil {
 		n.cfg.Notify(n.Status())
 	}
-	cfg, err := n.registry.waitConfig(ctx)
+	cfg, err := n.registry.waitConfig(ctx, func(reason error) {
+		n.set(func(st *Status) { st.ConfigError = reason.Error() })
+	})
 	if err != nil {
 		return err
 	}
+	n.set(func(st *Status) { st.ConfigError = "" })
 	n.warnAbout(cfg)
 	backend, err := n.newBackend(cfg)
 	if err != nil {

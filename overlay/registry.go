@@ -76,7 +76,7 @@ func (e *configError) Error() string { return e.key + ": " + e.err.Error() }
 func (e *configError) Unwrap() error { return e.err }
 
 // waitConfig waits until the store has a valid config. It fails only if ctx ends.
-func (r *registry) waitConfig(ctx context.Context) (NetworkConfig, error) {
+func (r *registry) waitConfig(ctx context.Context, report func(reason error)) (NetworkConfig, error) {
 	var failure lastError
 	var reason error
 	for {
@@ -88,6 +88,7 @@ func (r *registry) waitConfig(ctx context.Context) (NetworkConfig, error) {
 			return NetworkConfig{}, wait.GiveUp(ctx, reason)
 		}
 		reason = fmt.Errorf("no network config at %s: %w", r.configKey(), err)
+		report(reason)
 		if failure.isNew(err) {
 			r.log.Warn("couldn't fetch network config", "err", err)
 		}

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -108,8 +109,8 @@ func (m *monitor) serveStatus(w http.ResponseWriter, _ *http.Request) {
 		if s.ConfigWarning != "" {
 			fmt.Fprintf(w, "Warning:    %s\n", s.ConfigWarning)
 		}
-		if s.BackendError != "" {
-			fmt.Fprintf(w, "Error:      %s\n", s.BackendError)
+		if reason := cmp.Or(s.BackendError, s.ConfigError); reason != "" {
+			fmt.Fprintf(w, "Error:      %s\n", reason)
 		}
 	}
 }

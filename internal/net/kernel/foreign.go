@@ -34,8 +34,9 @@ func (t *Table) readRoutes(held map[netip.Prefix]Route) error {
 		isUnicast := r.Type == unix.RTN_UNICAST
 		isOfFlannel := r.Protocol == unix.RTPROT_BOOT && r.LinkIndex == t.Link.Index // as version 0.11 writes them
 		isOwn := r.Protocol == Protocol || isOfFlannel
+		isOfFormerConfig := t.Name != "" && r.LinkIndex == t.Link.Index && r.Protocol == Protocol
 		switch {
-		case !t.contains(dst):
+		case !t.contains(dst) && !isOfFormerConfig:
 		case isUnicast && isOwn:
 			t.actual.Routes[dst] = route
 		case isUnicast || r.Priority == 0: // a blackhole with a metric is meant to lie behind other routes

@@ -177,7 +177,8 @@ func (t *Table) read() error {
 		return fmt.Errorf("list addresses: %w", err)
 	}
 	for _, a := range addrs {
-		if p := PrefixOf(a.IPNet); t.contains(p) {
+		// A single address outside the networks is from a former config. It would be the source of packets to the peers.
+		if p := PrefixOf(a.IPNet); t.contains(p) || p.IsSingleIP() {
 			t.addrs[p] = true
 		}
 	}
