@@ -166,7 +166,7 @@ func (c *Chooser) choose(ctx context.Context) (API, error) {
 	case inV3 == keysInUse:
 		return V3, nil
 	case inV2 == keysInUse:
-		return "", fmt.Errorf("%w: v3 is set, but programs use %s in v2: stop them, and move the keys", ErrInDoubt, dir)
+		return "", fmt.Errorf("%w: v3 is set, but programs have written to %s in v2: stop them, and move or delete all keys there", ErrInDoubt, dir)
 	case wanted != "":
 		return wanted, nil
 	case inV2 == keysOfOperator && inV3 == keysOfOperator:
@@ -176,7 +176,7 @@ func (c *Chooser) choose(ctx context.Context) (API, error) {
 	case inV3 != keysOfOperator && c.cfg.Marker != "" && inV2 == noKeys:
 		return "", &kv.Error{Code: kv.CodeKeyNotFound, Cause: dir, Err: errNoKeys}
 	case inV3 != keysOfOperator && c.cfg.Marker != "":
-		return "", fmt.Errorf("%w below %s in the v3 API, and %w", errNoKeys, dir, client.ErrNoV2)
+		return "", fmt.Errorf("%w below %s: write them with the v3 API, which is the only one of this server", errNoKeys, dir)
 	case inV2 == noAPI:
 		return V3, c.checkNoMemberHasV2(ctx)
 	}

@@ -148,6 +148,8 @@ func (s *Store) commit(ctx context.Context, st state, writes ...clientv3.Op) (ui
 
 var errTimeout = fmt.Errorf("etcd gives no answer for %v", timeout)
 
+func isFaultOfEtcd(cause error) bool { return isAny(cause, errTimeout, errOutage) }
+
 func withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, timeout, errTimeout)
 }
@@ -159,10 +161,10 @@ func failure(ctx context.Context, key string, err, outcome error) error {
 		return &kv.Error{Code: kv.CodeUnauthorized, Cause: key, Err: err}
 	case isAny(err, rpctypes.ErrRequestTooLarge, rpctypes.ErrLeaseTTLTooLarge):
 		return &kv.Error{Code: kv.CodeInvalidField, Cause: key, Err: err}
-	case ctx.Err() != nil && context.Cause(ctx) != errTimeout:
+	case ctx.Err() != nil && !isFaultOfEtcd(context.Cause(ctx)):
 		return fmt.Errorf("%w: %w", outcome, ctx.Err())
 	case ctx.Err() != nil:
-		err = errTimeout
+		err = context.Cause(ctx)
 	}
 	return &kv.Error{Code: kv.CodeRaftInternal, Cause: key, Err: fmt.Errorf("%w: %w", outcome, err)}
 }

@@ -11,12 +11,14 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/hidden"
 )
 
-// Watch implements [kv.Store]. The watch goes on after a restart of etcd. It fails if its member loses the leader.
+// Watch implements [kv.Store]. The watch fails if no member can be reached, or if its member loses the leader.
 func (s *Store) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.Watch, error) {
 	w := &watcher{Store: s, WatchOptions: o, key: kv.Clean(key)}
 	ctx, cancel := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
@@ -36,6 +38,11 @@ func (s *Store) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.W
 		cancel(nil)
 		return nil, fmt.Errorf("watch %s: %w", key, err)
 	}
+	go func() { // etcd's client would wait in silence
+		if awaitOutage(ctx, s.client.ActiveConnection()) {
+			cancel(errOutage)
+		}
+	}()
 	began := uint64(created.Header.Revision)
 	w.From = cmp.Or(w.From, began+1)
 	return &kv.Watch{Index: began, Events: func(yield func(kv.Event, error) bool) {
@@ -44,6 +51,18 @@ func (s *Store) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.W
 			yield(kv.Event{}, &kv.WatchError{Resume: w.From, Err: err})
 		}
 	}}, nil
+}
+
+var errOutage = errors.New("no member of etcd can be reached")
+
+// awaitOutage returns false if ctx ends first.
+func awaitOutage(ctx context.Context, conn *grpc.ClientConn) bool {
+	for state := conn.GetState(); state != connectivity.TransientFailure; state = conn.GetState() {
+		if !conn.WaitForStateChange(ctx, state) {
+			return false
+		}
+	}
+	return true
 }
 
 // watcher is a running watch. From is the next revision.
@@ -60,7 +79,7 @@ func (w *watcher) receive(ctx context.Context) (clientv3.WatchResponse, error) {
 	case errors.Is(err, rpctypes.ErrCompacted):
 		cause := fmt.Sprintf("the requested history has been cleared [%d/%d]", resp.CompactRevision, w.From)
 		return resp, &kv.Error{Code: kv.CodeHistoryCleared, Cause: cause, Index: uint64(resp.Header.GetRevision())}
-	case ctx.Err() != nil && context.Cause(ctx) != errTimeout:
+	case ctx.Err() != nil && !isFaultOfEtcd(context.Cause(ctx)):
 		return resp, ctx.Err()
 	case err != nil, !isOpen:
 		return resp, failure(ctx, w.key, cmp.Or(err, errors.New("the client is closed")), kv.ErrNotApplied)

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -55,12 +57,25 @@ func TestAChooserOnEtcdWaitsForTheKeysOfAnOperator(t *testing.T) {
 	nodes, c := startCluster(t, "etcd", 1)
 	store := must(etcdv3.Choose(etcdv3.Config{Client: client.Config{Endpoints: endpoints(nodes)}, Dir: "/net", Marker: "subnets"}))
 	defer store.Close()
-	if _, err := store.Get(t.Context(), "/net/config", kv.GetOptions{}); !errors.Is(err, client.ErrNoV2) {
-		t.Errorf("got %v, want an error that names both APIs", err)
+	if _, err := store.Get(t.Context(), "/net/config", kv.GetOptions{}); !strings.Contains(fmt.Sprint(err), "no keys yet below /net") {
+		t.Errorf("got %v, want an error that asks for the keys", err)
 	}
 	must(c.Put(t.Context(), "/net/config", "{}"))
 	await(t, "the config", func(ctx context.Context) error {
 		_, err := store.Get(ctx, "/net/config", kv.GetOptions{})
 		return err
 	})
+}
+
+func TestAWatchReportsThatEtcdIsAway(t *testing.T) {
+	nodes, c := startCluster(t, "etcd", 1)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	w := must(etcdv3.New(c).Watch(ctx, "/a", kv.WatchOptions{}))
+	nodes[0].kill()
+	for _, err := range w.Events {
+		if !errors.Is(err, kv.ErrInternal) {
+			t.Errorf("got %v, want ErrInternal", err)
+		}
+	}
 }
