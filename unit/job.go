@@ -3,6 +3,7 @@ package unit
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 // QuoteCommand returns the value of ExecStart= for a program and its arguments. The program gets each argument as it is:
 // systemd replaces no variable and no specifier in it. Give the program as an absolute path or a plain name.
+// No argument of a program can have a NUL byte.
 func QuoteCommand(program string, args ...string) string {
 	words := []string{quoteWord(program)}
 	for _, arg := range args {
@@ -36,7 +38,8 @@ func quoteWord(word string) string {
 }
 
 // WaitForEnd waits until a unit that was started has ended, and returns its state. Result and ExitCode tell how it has
-// ended. The error matches [ErrNotLoaded] if the Runner lacks the unit, or unloads it.
+// ended. The error matches [ErrNotLoaded] if the Runner lacks the unit, or unloads it. It also fails for a unit that
+// was never started, or was stopped.
 func WaitForEnd(ctx context.Context, r Runner, name string) (State, error) {
 	notLoaded := &RunError{Op: "wait for", Unit: name, Err: ErrNotLoaded}
 	all, err := r.States(ctx)
@@ -52,6 +55,10 @@ func WaitForEnd(ctx context.Context, r Runner, name string) (State, error) {
 		case s.Name != name:
 		case s.Load == "not-found":
 			return s, notLoaded
+		case s.Load == "error":
+			return s, &RunError{Op: "wait for", Unit: name, Err: errors.New(s.Error)}
+		case s.IsDown() && !s.Started:
+			return s, &RunError{Op: "wait for", Unit: name, Err: errors.New("the unit is not started")}
 		case s.IsDown(), remains:
 			return s, nil
 		}

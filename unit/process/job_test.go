@@ -27,7 +27,13 @@ func runJob(t *testing.T, options, command string) unit.State {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(r.Load(t.Context(), unit.Unit{Name: "job.service", File: f}), r.Start(t.Context(), "job.service")); err != nil {
+	if err := r.Load(t.Context(), unit.Unit{Name: "job.service", File: f}); err != nil {
+		t.Fatal(err)
+	}
+	if s, err := unit.WaitForEnd(t.Context(), r, "job.service"); err == nil {
+		t.Errorf("got %+v before the start, want an error", s)
+	}
+	if err := r.Start(t.Context(), "job.service"); err != nil {
 		t.Fatal(err)
 	}
 	s, err := unit.WaitForEnd(t.Context(), r, "job.service")
