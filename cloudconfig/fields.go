@@ -52,7 +52,7 @@ func configFields(c *Config) []field {
 	return []field{
 		{key: "hostname", to: text(&c.Hostname), doubt: doubtHostname},
 		{key: "fqdn", to: text(&c.FQDN), check: checkOneLine},
-		{key: "timezone", to: text(&c.Timezone), check: checkTimezone},
+		{key: "timezone", to: text(&c.Timezone), check: checkTimezone, doubt: doubtTimezone},
 		{key: "final_message", to: text(new(string)), alias: true}, // only a line in the log of cloud-init
 		{key: "ssh_authorized_keys", to: sshKeys(&c.SSHAuthorizedKeys)},
 		{key: "users", to: structs(&c.Users, userFields, User{Name: defaultUser})},

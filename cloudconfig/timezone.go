@@ -4,6 +4,7 @@ import (
 	"errors"
 	"regexp"
 	"strings"
+	"time"
 )
 
 var validTimezone = regexp.MustCompile(`^[A-Za-z][\w+-]*(/[\w+-]+)*$`)
@@ -13,6 +14,13 @@ func checkTimezone(name string) error {
 		return errors.New("the value must be the name of a zone, such as Europe/Berlin")
 	}
 	return nil
+}
+
+func doubtTimezone(name string) string {
+	if _, err := time.LoadLocation(name); err != nil && checkTimezone(name) == nil {
+		return "this computer knows no such zone"
+	}
+	return ""
 }
 
 // timezone adds the files that timedatectl would write. They stay if the key goes.
