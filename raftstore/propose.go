@@ -93,7 +93,7 @@ func (n *Node) noLeader(ended error) error {
 	self, _ := n.membership().member(n.id)
 	isKnownURL := func(u string) bool { return slices.Contains(self.PeerURLs, u) }
 	if len(n.cfg.URLs) > 0 && len(self.PeerURLs) > 0 && !slices.ContainsFunc(n.cfg.URLs, isKnownURL) {
-		const format = "%w (%w: the cluster knows this directory at %s, not at %s; change that URL first): %w"
+		const format = "%w (%w: the cluster knows this directory at %s, not at %s; change that URL first, or give package raftserver the new URLs of all members): %w"
 		return fmt.Errorf(format, ErrNoLeader, ErrMismatch, self.PeerURLs[0], n.cfg.URLs[0], ended)
 	}
 	if t, ok := n.cfg.Transport.(interface{ Unreachable() error }); ok {

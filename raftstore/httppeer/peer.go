@@ -73,7 +73,7 @@ func (t *Transport) Unreachable() error {
 		}
 		reason := fmt.Sprintf("member %s: %v", p.Name, p.Err)
 		if errors.Is(p.Err, raftstore.ErrMismatch) {
-			reason += ": all founders need the same list of members, and a directory keeps the list of its first start"
+			reason += ": all founders need the same list of members, and a directory keeps the list of its first start; after a recovery, join with an empty one"
 			all.causes = append(all.causes, raftstore.ErrMismatch)
 		}
 		if rejected, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {

@@ -224,7 +224,7 @@ func (c Config) parse(text string) (*url.URL, error) {
 	}
 	u, err := url.Parse(text)
 	if err != nil || text != scheme+"://"+u.Host || u.Hostname() == "" || cmp.Or(u.Port(), "0") == "0" {
-		return nil, fmt.Errorf("the URL %q must be like %s://10.0.0.1:2380 %s", text, scheme, reason)
+		return nil, fmt.Errorf("the URL %q must be like %s://10.0.0.1:2380: a port, no path, and this scheme %s", text, scheme, reason)
 	}
 	if addr, err := netip.ParseAddr(u.Hostname()); err == nil && addr.IsUnspecified() {
 		return nil, fmt.Errorf("no other member can reach the URL %q: to listen on all addresses, set Config.Listener", text)
