@@ -196,7 +196,7 @@ func TestCopiesAndBackupsGoOnThroughAnUpgrade(t *testing.T) {
 	check := s.startLoad()
 	transcript(t, m, `
 $ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wiki -- sh -c 'echo one >/pages/page'
-$ strake backup --to /mnt/backup/restic
+$ strake recovery-key >key && strake backup --to /mnt/backup/restic
 $ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && fleetctl backup
 $ fleetctl volume move systemd-pages m2 && fleetctl exec wiki -- sh -c 'echo three >>/pages/page'
 $ eventually `+allCopied+`
