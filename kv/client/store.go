@@ -101,6 +101,7 @@ func (c *Client) do(ctx context.Context, op string, req request, key string) (kv
 		return kv.Event{}, fmt.Errorf("%s %q: %w", op, key, errNotText)
 	}
 	req.path = keyPath(key)
+	req.query.Set("base64", "true")
 	resp, err := c.send(ctx, req)
 	if err != nil {
 		return kv.Event{}, fmt.Errorf("%s %s: %w", op, key, err)
@@ -191,7 +192,7 @@ type nodeJSON struct {
 	Nodes         []nodeJSON `json:"nodes"`
 	ModifiedIndex uint64     `json:"modifiedIndex"`
 	CreatedIndex  uint64     `json:"createdIndex"`
-	// Strake adds these fields for a key or a value that is not UTF-8.
+	// With the parameter base64, Strake adds these fields for a key or a value that is not UTF-8.
 	ExactKey   []byte `json:"keyBase64"`
 	ExactValue []byte `json:"valueBase64"`
 }

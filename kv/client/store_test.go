@@ -116,7 +116,7 @@ func TestQuorumAppliesToEveryGet(t *testing.T) {
 	if _, err := net.client(t, client.Config{Quorum: true}, "a").Get(t.Context(), "/a", kv.GetOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	if want := "quorum=true&recursive=false&sorted=false"; got != want {
+	if want := "base64=true&quorum=true&recursive=false&sorted=false"; got != want {
 		t.Errorf("query %q, want %q", got, want)
 	}
 }

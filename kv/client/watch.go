@@ -229,6 +229,7 @@ func (w *watcher) reopen(ctx context.Context) error {
 func (w *watcher) open(ctx context.Context) error {
 	q := url.Values{"wait": {"true"}, "recursive": {strconv.FormatBool(w.recursive)}}
 	setTrue(q, "hidden", w.hidden)
+	q.Set("base64", "true")
 	w.renewal = w.client.timeouts.Load().watchRenewal
 	q.Set("progress", strconv.FormatInt(w.renewal.Milliseconds()*4/5, 10))
 	if w.next > 0 {

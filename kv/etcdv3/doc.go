@@ -1,7 +1,7 @@
 // Package etcdv3 is a [kv.Store] on etcd's v3 API. With it, [kv.Lock] and the packages overlay and reboot run on
 // etcd 3.6 and later, which have no v2 API.
 //
-//	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"127.0.0.1:2379"}})
+//	c, err := clientv3.New(clientv3.Config{Endpoints: urls}) // such as "10.0.0.1:2379"
 //	if err != nil {
 //		log.Fatal(err)
 //	}

@@ -10,11 +10,20 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
+// fields is a set of the optional fields of a node.
+type fields uint8
+
+const (
+	withValue fields = 1 << iota
+	// withBase64 adds the bytes of a key or value that JSON cannot carry. etcd has no such field, so a client must ask for it.
+	withBase64
+)
+
 // appendEvent appends an event as one line of JSON, in etcd's field order.
 //
 // "ttl" is computed as of ev.Time, if that is set. Only a get can show a negative "ttl", for a
 // node that has expired but is not removed yet.
-func appendEvent(b []byte, ev *kv.Event, now time.Time) []byte {
+func appendEvent(b []byte, ev *kv.Event, now time.Time, extra fields) []byte {
 	if !ev.Time.IsZero() {
 		now = ev.Time
 	}
@@ -27,10 +36,14 @@ func appendEvent(b []byte, ev *kv.Event, now time.Time) []byte {
 	b = append(b, `{"action":"`...)
 	b = append(b, ev.Action...)
 	b = append(b, `","node":`...)
-	b = appendNode(b, &ev.Node, at(&ev.Node), !removal(ev.Action))
+	with := extra | withValue
+	if removal(ev.Action) {
+		with = extra
+	}
+	b = appendNode(b, &ev.Node, at(&ev.Node), with)
 	if ev.PrevNode != nil {
 		b = append(b, `,"prevNode":`...)
-		b = appendNode(b, ev.PrevNode, at(ev.PrevNode), true)
+		b = appendNode(b, ev.PrevNode, at(ev.PrevNode), extra|withValue)
 	}
 	return append(b, "}\n"...)
 }
@@ -40,14 +53,13 @@ func removal(a kv.Action) bool {
 	return a == kv.ActionDelete || a == kv.ActionCompareAndDelete || a == kv.ActionExpire
 }
 
-// appendNode appends the JSON of a node. If withValue is false, it omits the value. The JSON
-// of the root has no key and no indexes.
-func appendNode(b []byte, n *kv.Node, now time.Time, withValue bool) []byte {
-	b = appendNodeHead(b, n, now, withValue)
+// appendNode appends the JSON of a node. The JSON of the root has no key and no indexes.
+func appendNode(b []byte, n *kv.Node, now time.Time, with fields) []byte {
+	b = appendNodeHead(b, n, now, with)
 	if len(n.Nodes) > 0 {
 		b = append(b, `"nodes":[`...)
 		for i := range n.Nodes {
-			b = appendNode(b, &n.Nodes[i], now, withValue)
+			b = appendNode(b, &n.Nodes[i], now, with)
 			b = append(b, ',')
 		}
 		b = append(b[:len(b)-1], `],`...)
@@ -56,19 +68,19 @@ func appendNode(b []byte, n *kv.Node, now time.Time, withValue bool) []byte {
 }
 
 // appendNodeHead appends the fields before the children.
-func appendNodeHead(b []byte, n *kv.Node, now time.Time, withValue bool) []byte {
+func appendNodeHead(b []byte, n *kv.Node, now time.Time, with fields) []byte {
 	b = append(b, '{')
 	if n.Key != "/" {
 		b = append(b, `"key":`...)
 		b = appendString(b, n.Key)
-		b = appendExact(append(b, ','), "keyBase64", n.Key)
+		b = with.appendBase64(append(b, ','), "keyBase64", n.Key)
 	}
 	if n.Dir {
 		b = append(b, `"dir":true,`...)
-	} else if withValue {
+	} else if with&withValue != 0 {
 		b = append(b, `"value":`...)
 		b = appendString(b, n.Value)
-		b = appendExact(append(b, ','), "valueBase64", n.Value)
+		b = with.appendBase64(append(b, ','), "valueBase64", n.Value)
 	}
 	if !n.Expiration.IsZero() {
 		b = append(b, `"expiration":"`...)
@@ -83,9 +95,8 @@ func appendNodeHead(b []byte, n *kv.Node, now time.Time, withValue bool) []byte 
 	return b
 }
 
-// appendExact appends a field with the bytes of a text that JSON cannot carry. etcd has no such field.
-func appendExact(b []byte, field, text string) []byte {
-	if utf8.ValidString(text) {
+func (with fields) appendBase64(b []byte, field, text string) []byte {
+	if with&withBase64 == 0 || utf8.ValidString(text) {
 		return b
 	}
 	return fmt.Appendf(b, `"%s":"%s",`, field, base64.StdEncoding.EncodeToString([]byte(text)))

@@ -91,7 +91,7 @@ func TestEventsAreEncodedAsInEtcd(t *testing.T) {
 				`{"key":"/d","dir":true,"nodes":[{"key":"/d/x","value":"","modifiedIndex":7,"createdIndex":7}],"modifiedIndex":7,"createdIndex":7}]}}`,
 		},
 	} {
-		if got := string(appendEvent(nil, &c.ev, now)); got != c.want+"\n" {
+		if got := string(appendEvent(nil, &c.ev, now, 0)); got != c.want+"\n" {
 			t.Errorf("%s:\n got %s\nwant %s", c.name, got, c.want)
 		}
 	}

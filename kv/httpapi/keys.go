@@ -124,7 +124,7 @@ func (a *API) serveOperation(ctx context.Context, w fastpath.ResponseWriter, r *
 		a.writeError(ctx, w, r, err)
 		return err
 	}
-	a.writeEvent(w, &ev, q.noValueOnSuccess && (r.method == http.MethodPut || r.method == http.MethodPost))
+	a.writeEvent(w, &ev, q.extra, q.noValueOnSuccess && (r.method == http.MethodPut || r.method == http.MethodPost))
 	return nil
 }
 
@@ -184,14 +184,14 @@ func put(ctx context.Context, s kv.Store, key string, q *params) (operation, kv.
 
 // writeEvent responds with an event. If actionOnly is set, the response contains only the
 // action of the event.
-func (a *API) writeEvent(w fastpath.ResponseWriter, ev *kv.Event, actionOnly bool) {
+func (a *API) writeEvent(w fastpath.ResponseWriter, ev *kv.Event, extra fields, actionOnly bool) {
 	buf := a.buffers.Get().(*[]byte)
 	defer a.freeBuffer(buf)
 	b := (*buf)[:0]
 	if actionOnly {
 		b = append(append(append(b, `{"action":"`...), ev.Action...), "\"}\n"...)
 	} else {
-		b = appendEvent(b, ev, time.Now())
+		b = appendEvent(b, ev, time.Now(), extra)
 	}
 	*buf = b
 	h := a.success(ev.Index)
@@ -282,7 +282,7 @@ func (a *API) serveWatch(ctx, shutdown context.Context, w fastpath.ResponseWrite
 		return
 	}
 	w.Idle()
-	stream := q.stream // if the loop used q, r would move to the heap, which slows down all requests
+	stream, extra := q.stream, q.extra // if the loop used q, r would move to the heap, which slows down all requests
 	for ev, err := range watch.Events {
 		if err != nil {
 			if ctx.Err() == nil && !errors.Is(err, context.Canceled) {
@@ -294,17 +294,17 @@ func (a *API) serveWatch(ctx, shutdown context.Context, w fastpath.ResponseWrite
 			continue // a watch of past events also yields the changes of hidden keys
 		}
 		w.SetTimeout(a.cfg.WriteTimeout)
-		if a.sendEvent(w, &ev) != nil || !stream || w.Flush() != nil {
+		if a.sendEvent(w, &ev, extra) != nil || !stream || w.Flush() != nil {
 			return
 		}
 		w.Idle()
 	}
 }
 
-func (a *API) sendEvent(w fastpath.ResponseWriter, ev *kv.Event) error {
+func (a *API) sendEvent(w fastpath.ResponseWriter, ev *kv.Event, extra fields) error {
 	buf := a.buffers.Get().(*[]byte)
 	defer a.freeBuffer(buf)
-	*buf = appendEvent((*buf)[:0], ev, time.Now())
+	*buf = appendEvent((*buf)[:0], ev, time.Now(), extra)
 	return w.Write(*buf)
 }
 
@@ -322,7 +322,7 @@ const (
 func (a *API) serveList(ctx context.Context, w fastpath.ResponseWriter, r *keyRequest, store kv.Lister, key string) error {
 	buf := a.buffers.Get().(*[]byte)
 	defer a.freeBuffer(buf)
-	l := &listing{api: a, w: w, b: (*buf)[:0]}
+	l := &listing{api: a, w: w, b: (*buf)[:0], with: r.params.extra | withValue}
 	q := &r.params
 	opts := kv.GetOptions{Recursive: q.recursive, Hidden: q.hidden, Sorted: q.sorted, Quorum: q.quorum && r.method == http.MethodGet}
 	err := l.run(ctx, store, key, opts)
@@ -357,6 +357,7 @@ type listing struct {
 	timer   *time.Timer // timeout of a quorum read, until the first node; else nil
 	started bool        // whether a part of the response was sent
 	b       []byte      // the part of the response that was not sent yet
+	with    fields
 	now     time.Time
 	index   uint64    // store index
 	open    []openDir // directories whose JSON object is not closed yet, outermost first
@@ -430,7 +431,7 @@ func (l *listing) add(n *kv.Node) {
 		}
 		l.open[last].hasChildren = true
 	}
-	l.b = appendNodeHead(l.b, n, l.now, true)
+	l.b = appendNodeHead(l.b, n, l.now, l.with)
 	if !n.Dir {
 		l.b = appendNodeTail(l.b, n)
 		return

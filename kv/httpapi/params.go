@@ -39,13 +39,14 @@ const (
 	lease
 	progress
 	hidden
+	exactBytes
 	numParams
 )
 
 var paramNames = [numParams]string{
 	"prevIndex", "waitIndex", "recursive", "sorted", "wait", "dir", "quorum",
 	"stream", "prevValue", "noValueOnSuccess", "ttl", "prevExist", "refresh",
-	"value", "lease", "progress", "hidden",
+	"value", "lease", "progress", "hidden", "base64",
 }
 
 // form has the first value of each known parameter.
@@ -68,6 +69,7 @@ type params struct {
 	lease kv.LeaseID
 
 	progress time.Duration // see serveProgress
+	extra    fields
 }
 
 // conditional reports whether prevValue or prevIndex is given.
@@ -137,6 +139,9 @@ func (f *form) check(method string) (params, error) {
 		quorum:    c.bool(quorum),
 		stream:    c.bool(stream),
 		hidden:    c.bool(hidden),
+	}
+	if c.bool(exactBytes) {
+		q.extra = withBase64
 	}
 	if q.wait && method != http.MethodGet {
 		c.fail(kv.CodeInvalidField, `"wait" can only be used with GET requests`)

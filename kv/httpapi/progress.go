@@ -34,7 +34,7 @@ func (a *API) serveProgress(ctx context.Context, w fastpath.ResponseWriter, r *k
 		}
 		switch {
 		case err == nil:
-			opts.From, err = a.streamPeriod(w, watch, opts.From, first)
+			opts.From, err = a.streamPeriod(w, watch, opts.From, r.params.extra, first)
 		case first:
 			a.writeError(ctx, w, r, err)
 		}
@@ -47,7 +47,7 @@ func (a *API) serveProgress(ctx context.Context, w fastpath.ResponseWriter, r *k
 }
 
 // streamPeriod sends a line of progress and the events of a watch. It returns the index for the next watch.
-func (a *API) streamPeriod(w fastpath.ResponseWriter, watch *kv.Watch, from uint64, first bool) (next uint64, err error) {
+func (a *API) streamPeriod(w fastpath.ResponseWriter, watch *kv.Watch, from uint64, extra fields, first bool) (next uint64, err error) {
 	send := func(write func() error) error {
 		w.SetTimeout(a.cfg.WriteTimeout)
 		defer w.Idle()
@@ -73,7 +73,7 @@ func (a *API) streamPeriod(w fastpath.ResponseWriter, watch *kv.Watch, from uint
 			return max(end.Resume, from), nil
 		}
 		if from = ev.Index + 1; err == nil && !auth.Reserved(ev.Node.Key) {
-			err = send(func() error { return a.sendEvent(w, &ev) })
+			err = send(func() error { return a.sendEvent(w, &ev, extra) })
 		}
 		if err != nil {
 			return 0, err

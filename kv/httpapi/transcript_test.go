@@ -403,9 +403,6 @@ func mustSet(t *testing.T, s kv.Store, key string) {
 	}
 }
 
-// exactFields matches the fields that etcd lacks. The transcripts hold for both servers, and package etcdv3 tests these fields.
-var exactFields = regexp.MustCompile(`"(key|value)Base64":"[^"]*",`)
-
 // TestTranscripts runs the transcripts in synctest bubbles, whose time starts on 2000-01-01.
 func TestTranscripts(t *testing.T) {
 	for _, dir := range []string{"testdata/keys", "testdata/admin", "testdata/ours"} {
@@ -414,7 +411,7 @@ func TestTranscripts(t *testing.T) {
 				s := localScript(t, f, configFor(path))
 				defer s.close()
 				datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-					return exactFields.ReplaceAllString(s.run(t, d), "")
+					return s.run(t, d)
 				})
 			})
 		})

@@ -256,10 +256,10 @@ func (a *app) trace(r *http.Request, body string) {
 		body = fmt.Sprintf(" -d %q", body)
 	}
 	u := *r.URL
-	if q := u.Query(); q.Has("progress") { // without it, curl prints one event and ends
-		q.Del("progress")
-		u.RawQuery = q.Encode()
-	}
+	q := u.Query()
+	q.Del("progress") // without it, curl prints one event and ends
+	q.Del("base64")
+	u.RawQuery = q.Encode()
 	a.debugf("cURL Command: curl -X %s %s%s", r.Method, &u, body)
 }
 
