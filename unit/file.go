@@ -18,13 +18,13 @@ import (
 // If the result of String is parsed again, the new File has the same options,
 // grouped by section.
 type File struct {
-	door
+	door //nolint:unused // other packages open it
 
 	options []Option
 	lines   []int // line number of each option; nil for a file from NewFile
 }
 
-type door = friend.Door[plumbing]
+type door = friend.Door[plumbing] //nolint:unused // see File
 
 // plumbing has the rules that only the scheduler needs.
 type plumbing struct{}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"sync"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -20,11 +21,11 @@ func serve() (urls []string, stop func()) {
 	local := []string{"http://127.0.0.1:0"}
 	s := server.New(server.Config{Member: member.Config{DataDir: dir}, ListenClientURLs: local, ListenPeerURLs: local})
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error)
-	go func() { ended <- s.Run(ctx) }()
+	var running sync.WaitGroup
+	running.Go(func() { _ = s.Run(ctx) })
 	return must(s.Ready(ctx)).ClientURLs, func() {
 		cancel()
-		<-ended
+		running.Wait()
 		_ = os.RemoveAll(dir)
 	}
 }

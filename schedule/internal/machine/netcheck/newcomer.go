@@ -84,10 +84,11 @@ func (n Newcomer) Check(ctx context.Context) (Result, error) {
 	c := &check{Newcomer: n}
 	c.transport = &http.Transport{DialTLSContext: c.connect}
 	defer c.transport.CloseIdleConnections()
-	if err := c.post(ctx, n.BasePath, request{}, &description{}); errors.Is(err, errTooOld) {
+	err := c.post(ctx, n.BasePath, request{}, &description{})
+	if _, isRefusal := errors.AsType[statusError](err); err != nil && !isRefusal {
 		return Result{}, err
 	}
-	err := c.post(ctx, DescribePath, request{}, &c.cluster)
+	err = c.post(ctx, DescribePath, request{}, &c.cluster)
 	switch {
 	case errors.Is(err, errRefused):
 		err = nil
@@ -327,8 +328,11 @@ func (c *check) post(ctx context.Context, path string, asked request, result any
 	case path == DescribePath && response.StatusCode == http.StatusForbidden:
 		return errRefused
 	}
-	return fmt.Errorf("%s responds with %s: %s", c.Address, response.Status, bytes.TrimSpace(body))
+	return statusError{fmt.Errorf("%s responds with %s: %s", c.Address, response.Status, bytes.TrimSpace(body))}
 }
+
+// statusError is a response of the inviter without a result.
+type statusError struct{ error }
 
 // connect opens a connection to the machine that the token names.
 func (c *check) connect(ctx context.Context, network, address string) (net.Conn, error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/sites/router"
 	"github.com/strakeproject/strake/schedule/internal/status"
+	"github.com/strakeproject/strake/schedule/internal/status/alert"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
@@ -60,6 +61,7 @@ func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
 				Service:     record.Service{Frontend: unit.Frontend{Host: "shop"}},
 				Certificate: &ingress.Certificate{Expires: ends, Renews: ends.Add(-30 * day), Failure: c.failure},
 			}},
+			Alerts: &alert.Stored{Settings: alert.Settings{URL: "https://alerts.example.com"}},
 		}
 		wantFindings(t, s, ends.Add(-c.left), c.want)
 	}
