@@ -249,7 +249,7 @@ func (r *registry) decode(n kv.Node) (Lease, bool) {
 //
 // Acquire also takes over a lease with this public IP and another machine id, because the
 // machine may have been reinstalled. If another machine with this public IP is still
-// running, it takes the lease back; see session.mustYield. So does the original of a cloned machine.
+// running, it takes the lease back; see session.mustYield. A machine also takes it back from its clone.
 func (r *registry) Acquire(ctx context.Context, cfg NetworkConfig, attrs Attributes, previous netip.Prefix) (Lease, error) {
 	if !attrs.PublicIP.Is4() {
 		return Lease{}, fmt.Errorf("acquire subnet: public IP %v is not IPv4", attrs.PublicIP)

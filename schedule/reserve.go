@@ -86,8 +86,8 @@ func (c *claim) competesWith(u *unit) bool {
 	return slices.ContainsFunc(c.units, func(v *unit) bool { return u.conflictsWith(v) || u.sharesPort(v.Unit) })
 }
 
-// isNewWork is false for units that had a machine before the plan, and for those that join or replace such a unit.
-// No claim stands in their way.
+// isNewWork reports whether a claim may block a group. It may not if a unit of the group had a machine before the plan,
+// or joins or replaces such a unit.
 func (s *state) isNewWork(group []*unit) bool {
 	hadMachine := func(u *unit) bool {
 		if u == nil || u.Global {

@@ -147,7 +147,8 @@ func (c *Chooser) store(ctx context.Context) (kv.Store, error) {
 }
 
 func (c *Chooser) choose(ctx context.Context) (API, error) {
-	dir, wanted := c.cfg.Dir, c.cfg.API
+	dir := c.cfg.Dir
+	wanted := c.cfg.API
 	inV2, err := c.readV2(ctx)
 	if err != nil {
 		return "", err
@@ -156,8 +157,9 @@ func (c *Chooser) choose(ctx context.Context) (API, error) {
 		return V2, nil
 	}
 	inV3, err := c.readV3(ctx)
-	isOnlyV2 := inV2 != noAPI && wanted != V3 && !errors.Is(err, errTimeout) && ctx.Err() == nil
-	if err != nil && !isOnlyV2 {
+	mayUseV2 := inV2 != noAPI && wanted != V3
+	isUnanswered := errors.Is(err, errTimeout) || ctx.Err() != nil
+	if err != nil && (isUnanswered || !mayUseV2) { // any other error means that the server has only v2
 		return "", err
 	}
 	switch {

@@ -27,11 +27,11 @@ func (s *Store) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.W
 	context.AfterFunc(ctx, func() { _ = stream.Close() })
 
 	limit := time.AfterFunc(timeout, func() { cancel(errTimeout) })
-	from, to := w.key, prefixOf(w.key)+"\x00"
+	to := prefixOf(w.key) + "\x00"
 	if o.Recursive {
 		to = clientv3.GetPrefixRangeEnd(prefixOf(w.key))
 	}
-	w.responses = stream.Watch(ctx, from, clientv3.WithRange(to), clientv3.WithRev(int64(o.From)), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+	w.responses = stream.Watch(ctx, w.key, clientv3.WithRange(to), clientv3.WithRev(int64(o.From)), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	created, err := w.receive(ctx)
 	limit.Stop()
 	if err != nil {

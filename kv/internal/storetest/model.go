@@ -78,7 +78,10 @@ func testRandomWrites(t *testing.T, s, reference kv.Store, dir string) {
 		for range 1 + rng.IntN(3) {
 			key += "/" + []string{"a", "a-b", "_c"}[rng.IntN(3)]
 		}
-		kind, value, old, flag := rng.IntN(8), fmt.Sprint(rng.IntN(2)), kv.Condition{PrevValue: "1"}, rng.IntN(4) == 0
+		kind := rng.IntN(8)
+		value := fmt.Sprint(rng.IntN(2))
+		old := kv.Condition{PrevValue: "1"}
+		flag := rng.IntN(4) == 0
 		do := func(s kv.Store) (kv.Event, error) {
 			switch kind {
 			case 0, 1:
@@ -106,7 +109,8 @@ func testRandomWrites(t *testing.T, s, reference kv.Store, dir string) {
 			}
 			last = ev.Index
 		}
-		for parent := kv.Parent(key); err == nil && (kind == 5 || kind == 6) && parent != dir; parent = kv.Parent(parent) {
+		hasDeleted := err == nil && (kind == 5 || kind == 6)
+		for parent := kv.Parent(key); hasDeleted && parent != dir; parent = kv.Parent(parent) {
 			for _, store := range []kv.Store{s, reference} { // a directory may go with its last file
 				_, _ = store.Delete(ctx, parent, kv.DeleteOptions{Dir: true})
 			}
