@@ -162,6 +162,10 @@ func TestABackupBecomesANewCluster(t *testing.T) {
 	cfg := newConfig(t, c.ca, "127.0.0.1")
 	cfg.StateMachine = counter()
 	wantError(t, raftserver.Restore(t.Context(), bytes.NewReader(backup.Bytes()[:600]), cfg), "truncated")
+	founder := cfg
+	founder.Initial = []string{cfg.URL, c.configs[1].URL, c.configs[2].URL}
+	founder.StateMachine = counter()
+	wantError(t, raftserver.Restore(t.Context(), &backup, founder), "open the others with Config.Join")
 	cfg.StateMachine = counter()
 	ok(t, raftserver.Restore(t.Context(), &backup, cfg))
 	c.growAgain(cfg, 1)

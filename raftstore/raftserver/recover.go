@@ -12,7 +12,8 @@ import (
 // Restore makes a new cluster of one member from the output of [raftstore.Node.Backup]. cfg.Dir must have no member.
 // Then open that member with a new state machine, and let the others join with empty directories.
 //
-// It uses Dir, URL, StateMachine and the files for TLS, and closes the state machine.
+// It uses Dir, URL, StateMachine and the files for TLS, and closes the state machine. It refuses a cfg.Initial with
+// several members, because each restore makes a cluster of its own.
 func Restore(ctx context.Context, backup io.Reader, cfg Config) error {
 	raft, err := cfg.offline(ctx, false)
 	if err != nil {
@@ -42,6 +43,8 @@ func (c Config) offline(ctx context.Context, needsMember bool) (raft raftstore.C
 		err = errors.New("Config.URL is required")
 	case needsMember && !hasMember:
 		err = fmt.Errorf("%s has no member", c.Dir)
+	case !needsMember && len(c.Initial) > 1:
+		err = errors.New("each restore makes a cluster of its own: restore one member without Config.Initial, and open the others with Config.Join")
 	default:
 		raft, err = c.raft()
 	}
