@@ -179,11 +179,22 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 			v = status.Verdicts[i]
 		}
 		c.showState(ctx, a, u, s, v, status)
-		if !v.OK && v.Kind != record.Starting || !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState) {
+		if !countsAsRunning(s, v) {
 			first = exitNotRunning
 		}
 	}
 	return shown, first
+}
+
+func countsAsRunning(s api.UnitState, v record.Verdict) bool {
+	failsCheck := s.Health != "" && s.Health != record.Healthy
+	switch {
+	case !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState):
+		return false
+	case v.Kind == record.Starting: // also a unit that its agent restarts after failed checks
+		return !failsCheck || v.Cause == record.CauseFirstCheck
+	}
+	return v.OK
 }
 
 func showRun(ctx context.Context, a *app, run record.JobRun) {
