@@ -63,7 +63,9 @@ strake recovery-key`)
 	n.takeSteps("tutorial.md", "5")
 	transcript(t, m1, `
 $ systemctl is-active load && strake status
-^gallery +yes +https://shop.example.com +.*backup.* +\S+ old`)
+^gallery +yes +https://shop.example.com +.* \S+ old
+$ eventually strake status
+^gallery +yes +https://shop.example.com +by command, loses last writes `)
 
 	for i := range 3 {
 		r.powerOff(i)
