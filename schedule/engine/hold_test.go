@@ -42,11 +42,19 @@ func visit(w *fakecluster.World, v *visitor) {
 	visiting.Go(func() {
 		var holds traffic.Holds
 		for ; ctx.Err() == nil; time.Sleep(30 * time.Millisecond) {
+			cache.TakeChanges()
 			holds.Update(time.Now(), "m1", cache.Services(), cache, true)
 			for _, site := range holds.Unconfirmed() {
 				holds.Confirm(site)
 			}
 			v.note(holds.Of(unit.Frontend{Host: "shop.example"}))
+			if holds.IsHolding() {
+				continue
+			}
+			select { // as the router does
+			case <-cache.Changed():
+			case <-ctx.Done():
+			}
 		}
 	})
 	time.Sleep(time.Second)
@@ -71,7 +79,7 @@ func (v *visitor) take() (string, time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	outcomes, longest := strings.Join(v.outcomes, " "), v.longest
-	v.outcomes = nil
+	v.outcomes = v.outcomes[len(v.outcomes)-1:] // the last one lasts
 	v.longest = 0
 	return outcomes, longest
 }
