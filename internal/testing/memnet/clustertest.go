@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"runtime/debug"
 	"testing"
 	"testing/synctest"
 
@@ -19,6 +20,7 @@ import (
 // derive each context from that one. The test fails if a goroutine outlives its cleanups.
 func Run(t *testing.T, test func(t testing.TB)) {
 	t.Helper()
+	debug.SetGCPercent(400) // a cluster makes much garbage on a small heap
 	synctest.Test(t, func(t *testing.T) { test(bubble{t, new(Network)}) })
 }
 
