@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/testing/memnet"
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -181,14 +182,12 @@ func TestAFlippedBitCostsAtMostOneMember(t *testing.T) {
 				t.Parallel()
 				memnet.Run(t, func(t testing.TB) {
 					s := newSite(t, seed)
-					for _, healer := range []string{"none", "away", "wiped"} {
-						for victim := range 2 {
-							for tries := 1; !s.damage(pattern, isCovered, victim, healer); tries++ {
-								if tries == 10 {
-									t.Fatal("each damaged file has gone before a member read it")
-								}
-								s.flush(tries)
+					for healer, victim := range sweep.Pairs([]string{"none", "away", "wiped"}, []int{0, 1}) {
+						for tries := 1; !s.damage(pattern, isCovered, victim, healer); tries++ {
+							if tries == 10 {
+								t.Fatal("each damaged file has gone before a member read it")
 							}
+							s.flush(tries)
 						}
 					}
 				})

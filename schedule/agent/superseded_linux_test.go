@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
@@ -141,40 +142,38 @@ func TestARollbackLasts(t *testing.T) {
 			s.Want(s.revise(2, "model.Revision=2", "model.Revision=2, model.Fault=exit"), ".*shop-migrate.*")
 		},
 	}
-	for name, shop := range shops {
-		for way, goBack := range ways {
-			t.Run(name+" "+way, func(t *testing.T) {
-				simulateRevisions(t, shop, func(s *revisedShop) {
-					const want = "1 serves after [1 2]"
-					goBack(s)
-					s.wantAfter("the rollback", want)
-					s.Control(deploy.RestartAll, "shop")
-					s.wantAfter("a restart", want)
-					s.Control(deploy.StopAll, "shop")
-					s.Control(deploy.StartAll, "shop")
-					s.Control(deploy.StartAll, "shop")
-					s.wantAfter("a stop and two starts", want)
-					s.Reboot(s.home())
-					s.wantAfter("a reboot", want)
-					s.OK(s.revise(1, "Check=1", "Check=2"))
-					s.wantAfter("a change of the database", want)
-					if s.dbOptions != failsOver {
-						return
-					}
-					drained := s.home()
-					s.OK(s.Client.Drain(s.Limited(), drained))
-					s.wantAfter("a drain", want)
-					s.OK(s.Client.Undrain(s.Context(), drained))
-					time.Sleep(2 * time.Minute)
-					lost := s.home()
-					s.PowerOff(lost)
-					time.Sleep(2 * time.Minute)
-					s.PowerOn(lost)
-					s.Want(s.home() != lost, "true")
-					s.wantAfter("a fail-over", want)
-				})
+	for name, way := range sweep.Pairs(sweep.Names(shops), sweep.Names(ways)) {
+		t.Run(name+" "+way, func(t *testing.T) {
+			simulateRevisions(t, shops[name], func(s *revisedShop) {
+				const want = "1 serves after [1 2]"
+				ways[way](s)
+				s.wantAfter("the rollback", want)
+				s.Control(deploy.RestartAll, "shop")
+				s.wantAfter("a restart", want)
+				s.Control(deploy.StopAll, "shop")
+				s.Control(deploy.StartAll, "shop")
+				s.Control(deploy.StartAll, "shop")
+				s.wantAfter("a stop and two starts", want)
+				s.Reboot(s.home())
+				s.wantAfter("a reboot", want)
+				s.OK(s.revise(1, "Check=1", "Check=2"))
+				s.wantAfter("a change of the database", want)
+				if s.dbOptions != failsOver {
+					return
+				}
+				drained := s.home()
+				s.OK(s.Client.Drain(s.Limited(), drained))
+				s.wantAfter("a drain", want)
+				s.OK(s.Client.Undrain(s.Context(), drained))
+				time.Sleep(2 * time.Minute)
+				lost := s.home()
+				s.PowerOff(lost)
+				time.Sleep(2 * time.Minute)
+				s.PowerOn(lost)
+				s.Want(s.home() != lost, "true")
+				s.wantAfter("a fail-over", want)
 			})
-		}
+		})
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/releases/trial"
@@ -282,26 +283,27 @@ func TestAMoveSurvivesEventsInEachPhase(t *testing.T) {
 			launchUnit(w, "s.container", "[Unit]\nRequires=db.service\n[Container]\nImage=x\nVolume=d:/d\n[X-Model]\nData=d\nNeeds=db.service")
 		},
 	}
-	for name, event := range events {
-		for _, bad := range []bool{false, true} {
-			for i, p := range []record.MovePhase{"preparing", "stopping", "starting", "returning", "restoring"} {
-				if i > 2 && !bad {
-					continue
-				}
-				t.Run(fmt.Sprint(name, "-", p, "-", bad), func(t *testing.T) {
-					fakecluster.Run(t, func(w *fakecluster.World) {
-						w.Deploy(webAndDB + "StopTime=8s")
-						w.SetBroken("m2", bad)
-						w.SetBroken("m3", bad)
-						w.Mark("m1", schedule.Draining)
-						event(w, w.AwaitPhase(p))
-						time.Sleep(2 * time.Minute)
-						w.Want(w.Where(web), "m.")
-						w.Want(w.Where("db.service"), "m.")
-					})
-				})
-			}
-		}
+	type moment struct {
+		phase record.MovePhase
+		bad   bool
+	}
+	moments := []moment{
+		{"preparing", false}, {"stopping", false}, {"starting", false},
+		{"preparing", true}, {"stopping", true}, {"starting", true}, {"returning", true}, {"restoring", true},
+	}
+	for name, at := range sweep.Pairs(sweep.Names(events), moments) {
+		t.Run(fmt.Sprint(name, "-", at.phase, "-", at.bad), func(t *testing.T) {
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				w.Deploy(webAndDB + "StopTime=8s")
+				w.SetBroken("m2", at.bad)
+				w.SetBroken("m3", at.bad)
+				w.Mark("m1", schedule.Draining)
+				events[name](w, w.AwaitPhase(at.phase))
+				time.Sleep(2 * time.Minute)
+				w.Want(w.Where(web), "m.")
+				w.Want(w.Where("db.service"), "m.")
+			})
+		})
 	}
 }
 

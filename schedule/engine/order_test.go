@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/base/label"
@@ -221,33 +222,35 @@ func TestAFaultWhileBothVersionsRunLeavesOneWholeRelease(t *testing.T) {
 			}
 		},
 	}
-	for name, fault := range faults {
-		for delay := time.Second; delay < 25*time.Second; delay += 3 * time.Second {
-			t.Run(fmt.Sprint(name, " after ", delay), func(t *testing.T) {
-				fakecluster.Run(t, func(w *fakecluster.World) {
-					v := openSite(w, siteBesideData("", ""))
-					home := w.Where(fakecluster.WebUnit)
-					ended := make(chan string, 1)
-					go func() { ended <- w.Up(siteBesideData("v: 2", "")) }()
-					time.Sleep(delay)
-					fault(w, home)
-					<-ended
-					outcomes := "served(.*served)?"
-					if name == "new daemons" {
-						outcomes = "served"
-					}
-					wantVisits(w, v, outcomes)
-					all, err := w.Client.Releases(w.Context(), "shop")
-					w.OK(err)
-					w.Want(all.Present().State, string(record.ReleaseSucceeded))
-					running := siteBesideData("v: 2", "")
-					if all.Present().Cause == record.ByFailure {
-						running = siteBesideData("", "")
-					}
-					w.Want(orderOfWeb(w, running), "unchanged")
-				})
+	var delays []time.Duration
+	for delay := time.Second; delay < 25*time.Second; delay += 3 * time.Second {
+		delays = append(delays, delay)
+	}
+	for name, delay := range sweep.Pairs(sweep.Names(faults), delays) {
+		t.Run(fmt.Sprint(name, " after ", delay), func(t *testing.T) {
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				v := openSite(w, siteBesideData("", ""))
+				home := w.Where(fakecluster.WebUnit)
+				ended := make(chan string, 1)
+				go func() { ended <- w.Up(siteBesideData("v: 2", "")) }()
+				time.Sleep(delay)
+				faults[name](w, home)
+				<-ended
+				outcomes := "served(.*served)?"
+				if name == "new daemons" {
+					outcomes = "served"
+				}
+				wantVisits(w, v, outcomes)
+				all, err := w.Client.Releases(w.Context(), "shop")
+				w.OK(err)
+				w.Want(all.Present().State, string(record.ReleaseSucceeded))
+				running := siteBesideData("v: 2", "")
+				if all.Present().Cause == record.ByFailure {
+					running = siteBesideData("", "")
+				}
+				w.Want(orderOfWeb(w, running), "unchanged")
 			})
-		}
+		})
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -254,7 +255,7 @@ func TestAClientThatDiesChangesAllOrNothing(t *testing.T) {
 		w.OK(release(w, next))
 		after = shopNow(w)
 	})
-	for last, isWhole := int32(0), false; !isWhole; last++ {
+	for last, isWhole := int32(0), false; !isWhole; last += sweep.Pick[int32](5, 1) {
 		simulateShop(t, func(w *fakecluster.World) {
 			before := shopNow(w)
 			plan := planShop(w, next)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -88,36 +89,38 @@ func TestPlannedWorkLosesNoRequest(t *testing.T) {
 
 func TestAMoveThatStartsFirstSurvivesEachLoss(t *testing.T) {
 	t.Parallel()
-	for _, lose := range []string{"engine", "from", "to"} {
-		for delay := time.Duration(0); delay < 16*time.Second; delay += 1500 * time.Millisecond {
-			fakecluster.Run(t, func(w *fakecluster.World) {
-				w.Log(lose, delay)
-				w.EnableServices(nil)
-				w.Deploy(fakecluster.ServedWeb(1, "Ports=8080\nPrefer=20 hostname=m2"))
-				f, err := unit.Parse(fakecluster.Files(fakecluster.ServedWeb(1, "Ports=8081\nPrefer=20 hostname=m2"))["web@1.service"].Data)
-				w.OK(err)
-				w.OK(w.Registry.RollOut(w.Context(), "web@1.service", f))
-				switch time.Sleep(delay); lose {
-				case "engine":
-					defer sendRequests(w)()
-					for _, id := range []string{"m1", "m2", "m3"} {
-						w.PowerOn(id)
-					}
-				case "from":
-					w.PowerOff("m1")
-				case "to":
-					w.PowerOff("m2")
+	var delays []time.Duration
+	for delay := time.Duration(0); delay < 16*time.Second; delay += 1500 * time.Millisecond {
+		delays = append(delays, delay)
+	}
+	for lose, delay := range sweep.Pairs([]string{"engine", "from", "to"}, delays) {
+		fakecluster.Run(t, func(w *fakecluster.World) {
+			w.Log(lose, delay)
+			w.EnableServices(nil)
+			w.Deploy(fakecluster.ServedWeb(1, "Ports=8080\nPrefer=20 hostname=m2"))
+			f, err := unit.Parse(fakecluster.Files(fakecluster.ServedWeb(1, "Ports=8081\nPrefer=20 hostname=m2"))["web@1.service"].Data)
+			w.OK(err)
+			w.OK(w.Registry.RollOut(w.Context(), "web@1.service", f))
+			switch time.Sleep(delay); lose {
+			case "engine":
+				defer sendRequests(w)()
+				for _, id := range []string{"m1", "m2", "m3"} {
+					w.PowerOn(id)
 				}
-				time.Sleep(3 * time.Minute)
-				u, err := w.Registry.Unit(w.Context(), "web@1.service")
-				w.OK(err)
-				w.Want(w.Where(u.Name), u.Machine)
-				w.Want(fmt.Sprint(u.Stored.SecondRun, u.RollingOut()), "<nil> false")
-				if lose != "to" {
-					w.Want(u.Hash, f.Hash().String())
-				}
-			})
-		}
+			case "from":
+				w.PowerOff("m1")
+			case "to":
+				w.PowerOff("m2")
+			}
+			time.Sleep(3 * time.Minute)
+			u, err := w.Registry.Unit(w.Context(), "web@1.service")
+			w.OK(err)
+			w.Want(w.Where(u.Name), u.Machine)
+			w.Want(fmt.Sprint(u.Stored.SecondRun, u.RollingOut()), "<nil> false")
+			if lose != "to" {
+				w.Want(u.Hash, f.Hash().String())
+			}
+		})
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/testing/memnet"
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
@@ -227,9 +228,9 @@ func TestTenMinutesOfDelayLossAndStallsMoveNoUnit(t *testing.T) {
 		c := newFarCluster(t, 3)
 		c.deploy(2)
 		check(c.nodes[0].SetTiming(limited(t), node.ProposeTiming(roundTrip)))
-		c.wantCalm("ten minutes", func() {
+		c.wantCalm("delay, loss and stalls", func() {
 			memnet.NetworkOf(t).SetLinks(roundTrip, 0.02)
-			for i, end := 0, time.Now().Add(10*time.Minute); time.Now().Before(end); i++ {
+			for i, end := 0, time.Now().Add(sweep.Pick(2*time.Minute, 10*time.Minute)); time.Now().Before(end); i++ {
 				c.stall(i%3, 5*time.Second)
 				time.Sleep(30*time.Second + 370*time.Millisecond) // each stall begins at another point of the heartbeats
 			}
@@ -262,7 +263,7 @@ func TestARestartOnAFarNetworkKeepsAllStates(t *testing.T) {
 			c.deploy(10)
 			check(c.nodes[0].SetTiming(limited(t), timing))
 			memnet.NetworkOf(t).SetLinks(300*time.Millisecond, 0)
-			for i := range c.nodes {
+			for _, i := range sweep.Pick([]int{0, 3}, []int{0, 1, 2, 3}) { // 3 is the spare
 				c.wantCalm(fmt.Sprint("restart of machine ", i, " at the timing ", timing), func() {
 					check(c.nodes[i].Close(limited(t)))
 					time.Sleep(time.Second)
@@ -282,7 +283,7 @@ func TestAStatusTakesFewRoundTrips(t *testing.T) {
 		c.deploy(3)
 		check(c.nodes[0].SetTiming(limited(t), 30*time.Second))
 		memnet.NetworkOf(t).SetLinks(300*time.Millisecond, 0)
-		for i := range 5 * len(c.nodes) {
+		for i := range sweep.Pick(1, 5) * len(c.nodes) {
 			time.Sleep(1130 * time.Millisecond)
 			i %= len(c.nodes)
 			command := must(node.Connect(c.configs[i])) // it has no connections yet

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/internal/lab/machinelab"
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -17,6 +18,11 @@ var recordRelease = flag.String("record", "", "`commit` whose machines TestRecor
 
 // releasesWithPools have the files of two machines in ../testdata/releases.
 var releasesWithPools = []string{"762f4f21", "b5be10c5", "0dc8d903"}
+
+// testedReleases has only the last release in a sample.
+func testedReleases() []string {
+	return sweep.Pick(releasesWithPools[len(releasesWithPools)-1:], releasesWithPools)
+}
 
 // hasWiki reports whether the record of a release has the Compose project wiki, which needs cluster level 6.
 func hasWiki(release string) bool { return release != "762f4f21" }
@@ -105,7 +111,7 @@ $ mv strake-pool.img /var/lib && cd / && `+exactTar+` --exclude='var/lib/strake-
 
 func TestTheMachinesOfEachReleaseStartOnTheirData(t *testing.T) {
 	t.Parallel()
-	for _, release := range releasesWithPools {
+	for _, release := range testedReleases() {
 		t.Run(release, func(t *testing.T) {
 			s := bootPools(t, 2, quickCopies, withStoredID)
 			for i := range s.machines {
@@ -185,7 +191,7 @@ $ fleetctl rollback diary --yes && `+readDiary+`
 
 func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
 	t.Parallel()
-	for _, release := range releasesWithPools {
+	for _, release := range testedReleases() {
 		t.Run(release, func(t *testing.T) {
 			s := bootPools(t, 1, quickCopies)
 			s.extract(release, 0, "mnt/backup var/lib/containers/registry")

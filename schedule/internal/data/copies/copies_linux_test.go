@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -143,7 +144,7 @@ func TestDataEntersAndLeavesThePoolWithAllRows(t *testing.T) {
 const wiki = "-- wiki.container --\n[Container]\nImage=db\nVolume=pages:/p\n[X-Fleet]\nCopies=1\nPrefer=hostname=m1\n"
 
 func TestDataOnItsWayFailsNoRollout(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range sweep.Pick[uint64](1, 6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			fakecluster.RunPools(t, func(p *fakecluster.Pools) {
 				p.Locked(func() { p.Pauses = rand.New(rand.NewPCG(seed, 2)) })
@@ -473,23 +474,22 @@ func TestADrainMovesDataWithCopies(t *testing.T) {
 }
 
 func TestAGroupSurvivesALossInEachPhaseOfItsMove(t *testing.T) {
-	for _, phase := range []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting} {
-		for _, lost := range []string{"m1", "m2"} {
-			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
-				fakecluster.RunPools(t, func(p *fakecluster.Pools) {
-					open(p, "Copies=2")
-					_, err := p.Registry.RequestVolumeMove(p.Context(), "rows", "m1", "m2")
-					p.OK(err)
-					p.AwaitPhase(phase)
-					p.PowerOff(lost)
-					time.Sleep(time.Minute)
-					p.PowerOn(lost)
-					time.Sleep(time.Minute)
-					wantWhole(p, map[bool]string{false: "m1", true: "m2"}[phase == record.MoveStarting])
-					p.Want(p.Group().Kept, `\[\]`)
-				})
+	phases := []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting}
+	for phase, lost := range sweep.Pairs(phases, []string{"m1", "m2"}) {
+		t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
+			fakecluster.RunPools(t, func(p *fakecluster.Pools) {
+				open(p, "Copies=2")
+				_, err := p.Registry.RequestVolumeMove(p.Context(), "rows", "m1", "m2")
+				p.OK(err)
+				p.AwaitPhase(phase)
+				p.PowerOff(lost)
+				time.Sleep(time.Minute)
+				p.PowerOn(lost)
+				time.Sleep(time.Minute)
+				wantWhole(p, map[bool]string{false: "m1", true: "m2"}[phase == record.MoveStarting])
+				p.Want(p.Group().Kept, `\[\]`)
 			})
-		}
+		})
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
@@ -306,29 +307,28 @@ func TestAnUpdateNeverLacksItsPointInSilence(t *testing.T) {
 }
 
 func TestAnUndoSurvivesALossInEachPhase(t *testing.T) {
-	for _, phase := range []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting} {
-		for _, lost := range []string{"m1", "m3"} {
-			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
-				fakecluster.RunPools(t, func(p *fakecluster.Pools) {
-					old := fakecluster.Version("Copies=2", "")
-					p.OpenShop(old)
-					rows := p.Acknowledged("rows")
-					p.Deploy(fakecluster.Version("Copies=2\n[X-Model]\nMigrates=rows", "Migrates=rows"))
-					point := p.Group().Kept[0].Name
-					result := make(chan error, 1)
-					go func() { result <- p.Undo(point) }()
-					p.AwaitPhase(phase)
-					p.PowerOff(lost)
-					time.Sleep(time.Minute)
-					p.PowerOn(lost)
-					time.Sleep(time.Minute)
-					if <-result != nil {
-						p.OK(p.Undo(point))
-					}
-					p.WantUndone(old, rows)
-				})
+	phases := []record.MovePhase{record.MovePreparing, record.MoveStopping, record.MoveCopying, record.MoveStarting}
+	for phase, lost := range sweep.Pairs(phases, []string{"m1", "m3"}) {
+		t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
+			fakecluster.RunPools(t, func(p *fakecluster.Pools) {
+				old := fakecluster.Version("Copies=2", "")
+				p.OpenShop(old)
+				rows := p.Acknowledged("rows")
+				p.Deploy(fakecluster.Version("Copies=2\n[X-Model]\nMigrates=rows", "Migrates=rows"))
+				point := p.Group().Kept[0].Name
+				result := make(chan error, 1)
+				go func() { result <- p.Undo(point) }()
+				p.AwaitPhase(phase)
+				p.PowerOff(lost)
+				time.Sleep(time.Minute)
+				p.PowerOn(lost)
+				time.Sleep(time.Minute)
+				if <-result != nil {
+					p.OK(p.Undo(point))
+				}
+				p.WantUndone(old, rows)
 			})
-		}
+		})
 	}
 }
 

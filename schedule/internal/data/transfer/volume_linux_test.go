@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -198,21 +199,20 @@ func TestAVolumeMoveLosesNoRowWhereverItIsInterrupted(t *testing.T) {
 		record.MovePreparing: {0}, record.MoveStopping: {500 * ms}, record.MoveCopying: {7000 * ms, 12000 * ms}, record.MoveStarting: {0, 200 * ms, 2000 * ms},
 	} {
 		for _, delay := range delays {
-			for name, fault := range faults {
-				for _, id := range []string{"m1", "m2", "m3"} { // one of them has the engine
-					t.Run(fmt.Sprint(phase, "+", delay, "/", name, "/", id), func(t *testing.T) {
-						t.Parallel()
-						simulateDisks(t, func(d *disks) {
-							d.begin(phase)
-							time.Sleep(delay)
-							fault(d, id)
-							time.Sleep(time.Minute)
-							d.Want(d.site(), "m1|m2")
-							d.OK(d.move(d.site(), "m2"))
-							d.Want(d.site(), "m2")
-						})
+			for name, id := range sweep.Pairs(sweep.Names(faults), []string{"m1", "m2", "m3"}) { // one of them has the engine
+				fault := faults[name]
+				t.Run(fmt.Sprint(phase, "+", delay, "/", name, "/", id), func(t *testing.T) {
+					t.Parallel()
+					simulateDisks(t, func(d *disks) {
+						d.begin(phase)
+						time.Sleep(delay)
+						fault(d, id)
+						time.Sleep(time.Minute)
+						d.Want(d.site(), "m1|m2")
+						d.OK(d.move(d.site(), "m2"))
+						d.Want(d.site(), "m2")
 					})
-				}
+				})
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 	"github.com/strakeproject/strake/schedule/record"
@@ -21,7 +22,8 @@ func TestTheLossOfItsMachineLeavesOneWholeRelease(t *testing.T) {
 volumes: {rows: {name: rows}}
 `, version)
 	}
-	for _, delay := range []time.Duration{100 * time.Millisecond, 2 * time.Second, 6 * time.Second, 12 * time.Second} {
+	delays := []time.Duration{6 * time.Second, 100 * time.Millisecond, 2 * time.Second, 12 * time.Second}
+	for _, delay := range sweep.Pick(delays[:1], delays) {
 		t.Run(delay.String(), func(t *testing.T) {
 			fakecluster.RunStrake(t, func(p *fakecluster.Pools) {
 				p.Want(p.Up(project(1)), "<nil>")

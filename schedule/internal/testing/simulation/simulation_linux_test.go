@@ -11,12 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/testing/sweep"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
 	"github.com/strakeproject/strake/schedule/internal/testing/fakecluster"
 )
 
 var (
-	seeds     = flag.Int("simulation.seeds", 4, "number of simulated clusters")
+	seeds     = flag.Int("simulation.seeds", sweep.Pick(1, 4), "number of simulated clusters")
 	firstSeed = flag.Int("simulation.seed", 0, "seed of the first simulated cluster")
 )
 
