@@ -285,7 +285,8 @@ var (
 // covers the servers that addRoutes cannot ask, because they need root or a peer.
 func (a *api) addConstants(t *testing.T) {
 	for _, p := range a.packages {
-		if strings.HasPrefix(p.ImportPath, module+"examples") || strings.HasSuffix(p.Name, "test") {
+		isForTests := strings.HasSuffix(p.Name, "test") || strings.HasPrefix(p.ImportPath, module+"internal/testing/")
+		if isForTests || strings.HasPrefix(p.ImportPath, module+"examples") {
 			continue
 		}
 		set, info := token.NewFileSet(), &types.Info{Types: map[ast.Expr]types.TypeAndValue{}}
