@@ -288,8 +288,14 @@ func TestAMoveSurvivesEventsInEachPhase(t *testing.T) {
 		bad   bool
 	}
 	moments := []moment{
-		{"preparing", false}, {"stopping", false}, {"starting", false},
-		{"preparing", true}, {"stopping", true}, {"starting", true}, {"returning", true}, {"restoring", true},
+		{"preparing", false},
+		{"stopping", false},
+		{"starting", false},
+		{"preparing", true},
+		{"stopping", true},
+		{"starting", true},
+		{"returning", true},
+		{"restoring", true},
 	}
 	for name, at := range sweep.Pairs(sweep.Names(events), moments) {
 		t.Run(fmt.Sprint(name, "-", at.phase, "-", at.bad), func(t *testing.T) {
