@@ -157,10 +157,13 @@ func (c *Chooser) choose(ctx context.Context) (API, error) {
 		return V2, nil
 	}
 	inV3, err := c.readV3(ctx)
-	mayUseV2 := inV2 != noAPI && wanted != V3
-	isUnanswered := errors.Is(err, errTimeout) || ctx.Err() != nil
-	if err != nil && (isUnanswered || !mayUseV2) { // any other error means that the server has only v2
+	switch {
+	case err == nil:
+	case errors.Is(err, errTimeout), ctx.Err() != nil: // v3 may have keys
 		return "", err
+	case inV2 == noAPI, wanted == V3: // v2 is no choice
+		return "", err
+	default: // the server has only v2
 	}
 	switch {
 	case inV3 == keysInUse && wanted == V2:

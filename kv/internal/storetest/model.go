@@ -78,23 +78,23 @@ func testRandomWrites(t *testing.T, s, reference kv.Store, dir string) {
 		for range 1 + rng.IntN(3) {
 			key += "/" + []string{"a", "a-b", "_c"}[rng.IntN(3)]
 		}
-		kind := rng.IntN(8)
+		kind := rng.IntN(opGet + 1)
 		value := fmt.Sprint(rng.IntN(2))
 		old := kv.Condition{PrevValue: "1"}
 		flag := rng.IntN(4) == 0
 		do := func(s kv.Store) (kv.Event, error) {
 			switch kind {
-			case 0, 1:
+			case opSet, opSetAgain:
 				return s.Set(ctx, key, value, kv.SetOptions{Dir: flag})
-			case 2:
+			case opCreate:
 				return s.Create(ctx, key, value, kv.CreateOptions{Dir: flag})
-			case 3:
+			case opUpdate:
 				return s.Update(ctx, key, value, kv.UpdateOptions{})
-			case 4:
+			case opCompareAndSwap:
 				return s.CompareAndSwap(ctx, key, value, old, kv.UpdateOptions{})
-			case 5:
+			case opCompareAndDelete:
 				return s.CompareAndDelete(ctx, key, old)
-			case 6:
+			case opDelete:
 				return s.Delete(ctx, key, kv.DeleteOptions{Dir: flag, Recursive: value == "1"})
 			}
 			return s.Get(ctx, kv.Parent(key), kv.GetOptions{Recursive: flag, Hidden: value == "1", Sorted: true, Quorum: true})
@@ -103,14 +103,17 @@ func testRandomWrites(t *testing.T, s, reference kv.Store, dir string) {
 		if got, want := describeResult(ev, err), describeResult(do(reference)); got != want {
 			t.Fatalf("operation %d on %s with %q and %t:\n got %s\nwant %s", kind, key, value, flag, got, want)
 		}
-		if err == nil && kind != 7 {
+		if err == nil && kind != opGet {
 			if ev.Index <= last || ev.Node.ModifiedIndex != ev.Index {
 				t.Fatalf("after the index %d, a write gives %+v", last, ev)
 			}
 			last = ev.Index
 		}
-		hasDeleted := err == nil && (kind == 5 || kind == 6)
-		for parent := kv.Parent(key); hasDeleted && parent != dir; parent = kv.Parent(parent) {
+		isDeletion := kind == opCompareAndDelete || kind == opDelete
+		if err != nil || !isDeletion {
+			continue
+		}
+		for parent := kv.Parent(key); parent != dir; parent = kv.Parent(parent) {
 			for _, store := range []kv.Store{s, reference} { // a directory may go with its last file
 				_, _ = store.Delete(ctx, parent, kv.DeleteOptions{Dir: true})
 			}
@@ -249,3 +252,15 @@ func testLock(t *testing.T, s kv.Store, key string) {
 		t.Errorf("got %d turns, want 5", turns.Load())
 	}
 }
+
+// The operations of testRandomWrites.
+const (
+	opSet      = iota
+	opSetAgain // makes sets twice as frequent
+	opCreate
+	opUpdate
+	opCompareAndSwap
+	opCompareAndDelete
+	opDelete
+	opGet
+)
