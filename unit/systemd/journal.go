@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -29,7 +30,8 @@ func journalCommand(filter string, opts unit.JournalOptions) []string {
 	case opts.Lines < 0:
 		lines = "all"
 	}
-	command := []string{"journalctl", filter, "--lines=" + lines, "--output=export", "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_PID,_COMM", "--quiet"}
+	const fields = "MESSAGE,SYSLOG_IDENTIFIER,_PID,_COMM,PRIORITY," + partialField
+	command := []string{"journalctl", filter, "--lines=" + lines, "--output=export", "--output-fields=" + fields, "--quiet"}
 	if !opts.Since.IsZero() {
 		command = append(command, "--since="+journalTime(opts.Since))
 	}
@@ -46,13 +48,71 @@ func journalTime(t time.Time) string {
 	return "@" + strconv.FormatInt(max(t.UnixMicro(), 0), 10) + "us"
 }
 
-// ReadJournal returns the log lines of a unit from the output of [JournalCommand].
+// ReadJournal returns the log lines of a unit from the output of [JournalCommand]. It joins the pieces into which
+// Podman cuts a long line, up to 16 MiB.
 func ReadJournal(output io.Reader, name string) iter.Seq2[unit.JournalEntry, error] {
+	return joinPieces(readPieces(output, name))
+}
+
+// partialField marks each piece of a line but the last one.
+const partialField = "CONTAINER_PARTIAL_MESSAGE"
+
+const maxLine = 16 << 20
+
+// piece is an entry of the journal.
+type piece struct {
+	unit.JournalEntry
+	priority  byte // tells the standard error of a container from its output
+	isPartial bool
+}
+
+// joinPieces gives a line the time of its last piece, so the lines stay in order.
+func joinPieces(pieces iter.Seq2[piece, error]) iter.Seq2[unit.JournalEntry, error] {
+	type begunLine struct {
+		last piece
+		text []byte
+	}
 	return func(yield func(unit.JournalEntry, error) bool) {
+		var begun []*begunLine
+		for p, err := range pieces {
+			if err != nil {
+				yield(unit.JournalEntry{}, err)
+				return
+			}
+			i := slices.IndexFunc(begun, func(l *begunLine) bool { return l.last.PID == p.PID && l.last.priority == p.priority })
+			if i < 0 && p.isPartial {
+				i = len(begun)
+				begun = append(begun, new(begunLine))
+			}
+			if i >= 0 {
+				l := begun[i]
+				l.last = p
+				l.text = append(l.text, p.Message...)
+				if p.isPartial && len(l.text) < maxLine {
+					continue
+				}
+				p.Message = string(l.text)
+				begun = slices.Delete(begun, i, i+1)
+			}
+			if !yield(p.JournalEntry, nil) {
+				return
+			}
+		}
+		for _, l := range begun { // the container has not ended these lines
+			l.last.Message = string(l.text)
+			if !yield(l.last.JournalEntry, nil) {
+				return
+			}
+		}
+	}
+}
+
+func readPieces(output io.Reader, name string) iter.Seq2[piece, error] {
+	return func(yield func(piece, error) bool) {
 		fields := bufio.NewScanner(output)
 		fields.Buffer(make([]byte, 64<<10), math.MaxInt32) // journald takes at most 768 MiB
 		fields.Split(splitFields)
-		var e unit.JournalEntry
+		var e piece
 		var program string
 		isBegun := false
 		for fields.Scan() {
@@ -69,17 +129,23 @@ func ReadJournal(output io.Reader, name string) iter.Seq2[unit.JournalEntry, err
 				e.Identifier = cmp.Or(e.Identifier, string(value))
 			case "MESSAGE":
 				e.Message = cmp.Or(e.Message, string(value))
+			case "PRIORITY":
+				if len(value) > 0 {
+					e.priority = value[0]
+				}
+			case partialField:
+				e.isPartial = true
 			case "":
 				e.Unit = name
 				e.Identifier = cmp.Or(e.Identifier, program)
 				if !yield(e, nil) {
 					return
 				}
-				e, program = unit.JournalEntry{}, ""
+				e, program = piece{}, ""
 			}
 		}
 		if err := fields.Err(); err != nil || isBegun {
-			yield(unit.JournalEntry{}, cmp.Or(err, io.ErrUnexpectedEOF))
+			yield(piece{}, cmp.Or(err, io.ErrUnexpectedEOF))
 		}
 	}
 }

@@ -40,8 +40,25 @@ func TestTheJournalIsReadWithItsBinaryFields(t *testing.T) {
 	}
 }
 
+// cutLines has two long lines of one container, which mix, and the begin of a third.
+const cutLines = "__REALTIME_TIMESTAMP=1\n_PID=7\nPRIORITY=6\nMESSAGE=a\nCONTAINER_PARTIAL_MESSAGE=true\n\n" +
+	"__REALTIME_TIMESTAMP=2\n_PID=7\nPRIORITY=3\nMESSAGE=x\nCONTAINER_PARTIAL_MESSAGE=true\n\n" +
+	"__REALTIME_TIMESTAMP=3\n_PID=1\nPRIORITY=6\nMESSAGE=other\n\n" +
+	"__REALTIME_TIMESTAMP=4\n_PID=7\nPRIORITY=6\nMESSAGE=b\nCONTAINER_PARTIAL_MESSAGE=true\n\n" +
+	"__REALTIME_TIMESTAMP=5\n_PID=7\nPRIORITY=3\nMESSAGE=y\n\n" +
+	"__REALTIME_TIMESTAMP=6\n_PID=7\nPRIORITY=6\nMESSAGE=c\n\n" +
+	"__REALTIME_TIMESTAMP=7\n_PID=7\nPRIORITY=6\nMESSAGE=open\nCONTAINER_PARTIAL_MESSAGE=true\n\n"
+
+func TestThePiecesOfALongLineAreJoined(t *testing.T) {
+	const want = `3 [1] "other"; 5 [7] "xy"; 6 [7] "abc"; 7 [7] "open"`
+	if got := strings.Join(readAll(cutLines), "; "); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
 func FuzzReadJournal(f *testing.F) {
 	f.Add(exported)
+	f.Add(cutLines)
 	f.Fuzz(func(t *testing.T, text string) {
 		if got := readAll(text); len(got) > strings.Count(text, "\n")+1 {
 			t.Errorf("%q has the entries %q", text, got)

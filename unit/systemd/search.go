@@ -4,9 +4,11 @@ package systemd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
+	"math"
 	"regexp/syntax"
 	"slices"
 	"strings"
@@ -20,19 +22,14 @@ import (
 
 // Journal implements [unit.Runner] with the program journalctl.
 func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	if opts.Lines >= 0 || opts.Follow {
+	switch {
+	case opts.Follow:
 		return r.readJournal(ctx, name, opts)
-	}
-	var flags []string
-	if pattern := prefilter(opts.Grep); pattern != "" {
-		flags = []string{"--case-sensitive=true", "--grep=" + pattern + "|^Suppressed "} // see unit.JournalEntry.Dropped
-	}
-	found := r.readJournal(ctx, name, opts, flags...)
-	if opts.Last > 0 {
-		found = firstReversed(opts.Filter(r.readJournal(ctx, name, opts, append(flags, "--reverse")...)), opts.Last)
+	case opts.Lines >= 0:
+		return r.lastLines(ctx, name, opts)
 	}
 	return func(yield func(unit.JournalEntry, error) bool) {
-		for e, err := range found {
+		for e, err := range r.search(ctx, name, opts) {
 			if !yield(e, err) || err != nil {
 				return
 			}
@@ -48,6 +45,65 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 			return
 		}
 	}
+}
+
+// lastLines reads ever more entries from the end, until they have enough whole lines.
+func (r *Runner) lastLines(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+	return func(yield func(unit.JournalEntry, error) bool) {
+		opts := opts
+		wanted := min(cmp.Or(opts.Lines, 10), math.MaxInt32/8)
+		var lines []unit.JournalEntry
+		for opts.Lines = wanted + 1; ; opts.Lines *= 4 { // the first line may lack its begin
+			lines = lines[:0]
+			entries := 0
+			counted := func(yield func(piece, error) bool) {
+				for p, err := range r.readEntries(ctx, name, opts) {
+					entries++
+					if !yield(p, err) {
+						return
+					}
+				}
+			}
+			for line, err := range joinPieces(counted) {
+				if err != nil {
+					yield(line, err)
+					return
+				}
+				lines = append(lines, line)
+			}
+			if len(lines) > wanted || entries < opts.Lines {
+				break
+			}
+		}
+		for _, line := range lines[max(0, len(lines)-wanted):] {
+			if !yield(line, nil) {
+				return
+			}
+		}
+	}
+}
+
+// search lets journalctl skip the entries that cannot be wanted. That would tear the lines that have several entries.
+func (r *Runner) search(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+	var flags []string
+	if pattern := prefilter(opts.Grep); pattern != "" {
+		flags = []string{"--case-sensitive=true", "--grep=" + pattern + "|^Suppressed "} // see unit.JournalEntry.Dropped
+	}
+	switch {
+	case flags == nil && opts.Last == 0, r.hasLongLine(ctx, name, opts):
+		return r.readJournal(ctx, name, opts)
+	case opts.Last > 0:
+		return firstReversed(opts.Filter(r.readJournal(ctx, name, opts, append(flags, "--reverse")...)), opts.Last)
+	}
+	return r.readJournal(ctx, name, opts, flags...)
+}
+
+// hasLongLine is also true after an error, which the next read reports.
+func (r *Runner) hasLongLine(ctx context.Context, name string, opts unit.JournalOptions) bool {
+	for p, err := range r.readEntries(ctx, name, opts, partialField+"=true") {
+		return p.isPartial || err != nil
+	}
+	return false
 }
 
 // firstReversed yields the first n entries, last one first.
@@ -72,14 +128,18 @@ func firstReversed(entries iter.Seq2[unit.JournalEntry, error], n int) iter.Seq2
 	}
 }
 
-// readJournal runs journalctl once.
 func (r *Runner) readJournal(ctx context.Context, name string, opts unit.JournalOptions, flags ...string) iter.Seq2[unit.JournalEntry, error] {
+	return joinPieces(r.readEntries(ctx, name, opts, flags...))
+}
+
+// readEntries runs journalctl once.
+func (r *Runner) readEntries(ctx context.Context, name string, opts unit.JournalOptions, flags ...string) iter.Seq2[piece, error] {
 	filter := "--unit="
 	if r.cfg.User {
 		filter = "--user-unit="
 	}
 	argv := append(journalCommand(filter+name, opts), flags...)
-	return func(yield func(unit.JournalEntry, error) bool) {
+	return func(yield func(piece, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		cmd := command.New(ctx, argv...)
@@ -90,10 +150,10 @@ func (r *Runner) readJournal(ctx context.Context, name string, opts unit.Journal
 			err = cmd.Start()
 		}
 		if err != nil {
-			yield(unit.JournalEntry{}, fmt.Errorf("read the journal of %s: %w", name, err))
+			yield(piece{}, fmt.Errorf("read the journal of %s: %w", name, err))
 			return
 		}
-		for entry, failed := range ReadJournal(stdout, name) {
+		for entry, failed := range readPieces(stdout, name) {
 			if err = failed; err != nil {
 				break
 			}
@@ -110,7 +170,7 @@ func (r *Runner) readJournal(ctx context.Context, name string, opts unit.Journal
 			err = fmt.Errorf("%w: %s", exit, bytes.TrimSpace(stderr.Bytes()))
 		}
 		if err != nil && ctx.Err() == nil {
-			yield(unit.JournalEntry{}, fmt.Errorf("read the journal of %s: %w", name, err))
+			yield(piece{}, fmt.Errorf("read the journal of %s: %w", name, err))
 		}
 	}
 }
