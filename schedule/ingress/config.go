@@ -249,6 +249,16 @@ func (c config) Connect(frontend string) string {
 	return fmt.Sprintf("unix@%s/%s.sock", c.Chroot(), frontend)
 }
 
+// CheckInterval returns the time between two checks of a backend that works. So the checks of an idle proxy do not
+// grow with the number of its backends.
+func (c config) CheckInterval() time.Duration {
+	backends := 0
+	for _, s := range c.sites {
+		backends += len(s.Backends)
+	}
+	return time.Duration(2*backends) * c.ConnectTimeout
+}
+
 // SilenceLimit returns the time after which a shared connection ends whose other machine does not answer.
 func (c config) SilenceLimit() time.Duration { return 8 * c.ConnectTimeout }
 
@@ -275,7 +285,7 @@ type section struct {
 	Prefix string
 }
 
-// Sections returns the sections of the site. Only the first one checks the servers.
+// Sections returns the sections of the site. The checks of the first one count in the status.
 func (s site) Sections() []section {
 	return []section{{s, ""}, {s, reusePrefix}, {s, streamPrefix}}
 }

@@ -21,7 +21,7 @@ func FuzzConfig(f *testing.F) {
 	const backendName = `site:[a-z0-9_][a-z0-9.-]*(:[\w.-]+)*`
 	harmless := regexp.MustCompile(`^(|  description [0-9a-f]+|backend (reuse:|stream:|hold:)?` + backendName +
 		`|[a-z0-9*][a-z0-9.-]*/([\w.-]+/)* ` + backendName +
-		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter 500ms fall 2 rise 1` +
+		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter \d+ms? observe layer4` +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ track ` + backendName + `/[0-9a-f:.]+` +
 		`|  http-request set-var\(proc\.turn_\w+\) var\(proc\.turn_\w+,0\),add\(1\),mod\(\d+\)` +
 		`|  use-server [0-9a-f:.]+ if \{ var\(proc\.turn_\w+\) -m int \d+ \}` +

@@ -296,6 +296,25 @@ func TestDeadBackendsAreRetriedElsewhere(t *testing.T) {
 	check(t, m.drain())
 }
 
+func TestRequestsFindADeadBackendBeforeItsNextCheck(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	routes := shop(says(t, "good").addr)
+	routes.Sites = append(routes.Sites, ingress.Site{Name: "dying.test", Backends: []netip.AddrPort{netip.MustParseAddrPort(listener.Addr().String())}})
+	for i := range 200 { // so the checks have a pause of minutes
+		routes.Sites = append(routes.Sites, ingress.Site{Name: fmt.Sprint("site", i, ".test"), Backends: routes.Sites[0].Backends})
+	}
+	m := serve(t, routes)
+	time.Sleep(time.Second) // for the first check, which the listener does not see
+	listener.Close()
+	m.expect("https://dying.test/", "503")
+	eventually(t, func() error {
+		got := m.Status().Unreachable
+		return want(slices.Equal(got, []string{"dying.test"}), "got the unreachable sites %q, want dying.test", got)
+	})
+}
+
 func TestStatusNamesTheSitesWithoutAReachableBackend(t *testing.T) {
 	t.Parallel()
 	good, dead := says(t, "good").addr, netip.AddrPortFrom(loopback, freePort(t))

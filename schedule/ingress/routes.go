@@ -29,8 +29,8 @@ type Routes struct {
 	// Behind has the networks of the proxies in front of this one. They may send a PROXY header of version
 	// 1 or 2, and their headers X-Forwarded-* count. Each network must pass [CheckBehind]. Default: none.
 	Behind []netip.Prefix
-	// ConnectTimeout limits each of the six attempts to connect to a backend. It is also the limit and
-	// the interval of the checks. Default: 500 ms.
+	// ConnectTimeout limits each of the six attempts to connect to a backend. It is also the limit of a
+	// check, and the interval of the checks after a failed connection. Default: 500 ms.
 	ConnectTimeout time.Duration
 }
 
