@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/level"
@@ -52,7 +53,7 @@ func (h levelHolder) HoldLevel() error {
 type UpgradeOptions struct {
 	// Only has the names of the machines to upgrade. Default: all.
 	Only []string
-	// Done is called for each machine that runs the file, with its reports before and after.
+	// Done is called for each machine that runs the file, with its reports before and after. The calls do not overlap.
 	Done func(m trust.Machine, before, after Report)
 }
 
@@ -62,7 +63,9 @@ type UpgradeOptions struct {
 //
 //  1. Check that all other members of the store are healthy, so that a restart keeps the quorum.
 //  2. Send the file to Program.Replace, which restarts the node.
-//  3. Wait for the end of the switch. After a rollback, leave the other machines as they are.
+//  3. Wait for the end of the switch. After a rollback, leave the later machines as they are.
+//
+// The first machine takes these steps alone, and so does each member of the store. The other spares take them together.
 func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) (cluster.Level, error) {
 	if err := c.refresh(ctx); err != nil {
 		return cluster.Level{}, err
@@ -80,12 +83,84 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 		o.Done = func(trust.Machine, Report, Report) {}
 	}
 	_ = c.record(ctx, nil, "begun an upgrade")
-	for _, m := range slices.Backward(machines) { // the latest machines are usually spares
-		if err := c.upgrade(ctx, m, content, o.Done); err != nil {
-			return cluster.Level{}, fmt.Errorf("upgrade stopped at %s: %w", m.Name, err)
+	u := &upgrade{Client: c, content: content, hash: fmt.Sprintf("%x", sha256.Sum256(content)), done: o.Done}
+	slices.Reverse(machines) // the latest machines are usually spares
+	for len(machines) > 0 {
+		s, err := c.Status(ctx)
+		wave := u.nextWave(machines, s)
+		if err := cmp.Or(err, checkNoSwitch(s), s.StoreErr); err != nil {
+			return cluster.Level{}, fmt.Errorf("upgrade stopped at %s: %w", wave[0].Name, err)
 		}
+		if err := u.switchAll(ctx, wave, s); err != nil {
+			return cluster.Level{}, err
+		}
+		machines = slices.DeleteFunc(machines, func(m trust.Machine) bool { return slices.Contains(wave, m) })
 	}
 	return c.awaitLevel(ctx)
+}
+
+// upgrade is one call of Client.Upgrade.
+type upgrade struct {
+	*Client
+	content []byte
+	hash    string
+	done    func(m trust.Machine, before, after Report)
+
+	mu        sync.Mutex // held in the calls of done and Config.Progress
+	hasPassed bool       // a machine has passed its trial in this call; guarded by mu
+}
+
+// maxWave limits the uploads that share the network, and the machines that a faulty version can reach at once.
+const maxWave = 25
+
+// nextWave returns the machines that switch next. A machine that is down goes alone, and so ends the upgrade in its turn.
+func (u *upgrade) nextWave(machines []trust.Machine, s Status) []trust.Machine {
+	isSpare := func(m trust.Machine) bool {
+		return slices.ContainsFunc(s.Machines, func(seen MachineStatus) bool { return seen.ID == m.ID && seen.Role == "spare" && seen.Err == nil })
+	}
+	if !u.hasPassed || !isSpare(machines[0]) {
+		return []trust.Machine{machines[0]}
+	}
+	spares := slices.DeleteFunc(slices.Clone(machines), func(m trust.Machine) bool { return !isSpare(m) })
+	return spares[:min(len(spares), maxWave)]
+}
+
+// checkNoSwitch refuses to run beside another upgrade, whose trial or rollback would falsify this one.
+func checkNoSwitch(s Status) error {
+	for _, other := range s.Machines {
+		if other.Switching {
+			return fmt.Errorf("another upgrade is running on %s", other.Name)
+		}
+	}
+	return nil
+}
+
+// switchAll returns when each machine has ended its switch. The status is from before.
+func (u *upgrade) switchAll(ctx context.Context, wave []trust.Machine, s Status) error {
+	errs := make([]error, len(wave))
+	var switches sync.WaitGroup
+	for i, m := range wave {
+		switches.Go(func() {
+			if err := u.switchOne(ctx, m, s); err != nil {
+				errs[i] = fmt.Errorf("upgrade stopped at %s: %w", m.Name, err)
+			}
+		})
+	}
+	switches.Wait()
+	return errors.Join(errs...)
+}
+
+func (u *upgrade) progress(text string) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.cfg.Progress(text)
+}
+
+func (u *upgrade) finish(m trust.Machine, before, after Report) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.hasPassed = u.hasPassed || before.Program != after.Program
+	u.done(m, before, after)
 }
 
 // awaitLevel gives the cluster a moment to raise its level.
@@ -104,55 +179,45 @@ func (c *Client) awaitLevel(ctx context.Context) (l cluster.Level, err error) {
 	return l, err
 }
 
-func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, done func(m trust.Machine, before, after Report)) error {
-	hash := fmt.Sprintf("%x", sha256.Sum256(content))
-	old, err := c.report(ctx, m)
+func (u *upgrade) switchOne(ctx context.Context, m trust.Machine, s Status) error {
+	old, err := u.report(ctx, m)
 	if err != nil {
 		return err
 	}
 	if reason := old.Failures[PartUpgrade]; reason != "" {
 		return errors.New(reason)
 	}
-	if old.OS != "" && old.Program != hash {
+	if old.OS != "" && old.Program != u.hash {
 		return errors.New("strake is part of its operating system: build a new version of that, and run: strake os update")
 	}
-	s, err := c.Status(ctx)
-	for _, other := range s.Machines {
-		if other.Switching { // its trial or its rollback would falsify this one
-			return fmt.Errorf("another upgrade is running on %s", other.Name)
-		}
-	}
-	if err = cmp.Or(err, s.StoreErr); err != nil {
-		return err
-	}
-	if old.Program == hash {
-		done(m, old.Report, old.Report)
+	if old.Program == u.hash {
+		u.finish(m, old.Report, old.Report)
 		return nil
 	}
-	if err := c.checkMembers(ctx, m); err != nil {
+	if err := u.checkMembers(ctx, m); err != nil {
 		return err
 	}
-	c.cfg.Progress("Upgrading " + m.Name)
+	u.progress("Upgrading " + m.Name)
 	// The restart may close the connection before the response.
-	if err := c.call(ctx, m, http.MethodPut, programPath, content, nil); err != nil && !errors.Is(err, io.EOF) {
+	if err := u.call(ctx, m, http.MethodPut, programPath, u.content, nil); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	now, err := c.awaitSwitch(ctx, m, old)
+	now, err := u.awaitSwitch(ctx, m, old)
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w; the machine completes its trial by itself, see strake status", context.Cause(ctx))
 	}
 	if err == nil {
-		if now.Program != hash && now.RolledBack == "" {
+		if now.Program != u.hash && now.RolledBack == "" {
 			err = errors.New("the file has passed its trial, but the daemon is another program")
-		} else if now.Program != hash {
+		} else if now.Program != u.hash {
 			err = fmt.Errorf("the new version %s, and the old one runs again", now.RolledBack)
 		}
-		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), status.BaselineOf(s.Fleet)}))
+		err = errors.Join(err, u.confirm(ctx, m, Baseline{old.workingParts(), status.BaselineOf(s.Fleet)}))
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nOn %s, see: journalctl -u strake", err, m.Name)
 	}
-	done(m, old.Report, now.Report)
+	u.finish(m, old.Report, now.Report)
 	return nil
 }
 
@@ -174,14 +239,14 @@ func (c *Client) confirm(ctx context.Context, m trust.Machine, before Baseline) 
 }
 
 // awaitSwitch waits until a machine has restarted its daemon, and has accepted or rejected the version.
-func (c *Client) awaitSwitch(ctx context.Context, m trust.Machine, old fullReport) (now fullReport, err error) {
+func (u *upgrade) awaitSwitch(ctx context.Context, m trust.Machine, old fullReport) (now fullReport, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 7*time.Minute)
 	defer cancel()
 	hasBegunTrial := false
 	err = wait.Until(ctx, func() (err error) {
-		now, err = c.checkReady(ctx, m)
+		now, err = u.checkReady(ctx, m)
 		if now.Switching && now.Program != old.Program && !hasBegunTrial {
-			c.cfg.Progress("Checking that the parts and the units still work")
+			u.progress("Checking that the parts and the units still work")
 			hasBegunTrial = true
 		}
 		if err == nil && (now.PID == old.PID && !hasBegunTrial || now.Switching) {
