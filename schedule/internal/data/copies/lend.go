@@ -24,7 +24,7 @@ import (
 // This file reads the data for a restore from another application, see record.RestoreSource. For the present data:
 //
 //  1. Each machine of the source takes a snapshot of its groups, and a stamp of its volumes outside the pool.
-//  2. The target copies each volume under its new name.
+//  2. The target copies each volume under its new name. If it takes a whole snapshot of its own pool, it clones that.
 //  3. Each machine checks its stamp. Its snapshots go when the move has left the phase "preparing".
 //
 // No record of the source changes. From here on, the restore is like any other.
@@ -34,6 +34,7 @@ type Loans interface {
 	SendVolume(ctx context.Context, w io.Writer, snapshot string, v unit.Volume) error
 	ReceiveVolume(ctx context.Context, r io.Reader, dir, volume string) error
 	FillAs(ctx context.Context, dir, from string, to unit.Volume, fill transfer.Filler) error
+	RenameVolumes(name string, next map[string]unit.Volume) error
 }
 
 // loan is the data of a source, on the machine of the target.
@@ -43,6 +44,7 @@ type loan struct {
 	time   time.Time         // of the oldest data
 	fills  []transfer.Filler // for each pair
 	stamps map[string]string // by machine, for the present data
+	local  []string          // for each pair: the snapshot of this machine that has it, or ""
 }
 
 // restoreFrom makes the next epoch, or downloads the volumes beside their places. The new data has an empty mark: the
@@ -62,6 +64,9 @@ func (k *Keeper) restoreFrom(ctx context.Context, m record.Move, groups record.V
 	report(0)
 	if m.Group.ID != "" {
 		return k.makeNext(ctx, m, origin, l.time, func(next string) error {
+			if snapshot := l.wholeSnapshot(); snapshot != "" {
+				return l.clone(ctx, snapshot, next)
+			}
 			err := k.subvolume(next)(ctx, report, func(ctx context.Context, dir string) (err error) {
 				for i := 0; err == nil && i < len(l.fills); i++ {
 					err = l.fill(ctx, i, dir)
@@ -85,6 +90,49 @@ func (k *Keeper) restoreFrom(ctx context.Context, m record.Move, groups record.V
 	})
 }
 
+// wholeSnapshot returns the snapshot of this machine whose volumes are exactly those of the pairs, or "".
+func (l *loan) wholeSnapshot() string {
+	if len(slices.Compact(slices.Clone(l.local))) != 1 || l.local[0] == "" {
+		return ""
+	}
+	var has, wanted []string
+	volumes, err := l.Disk.Volumes(l.local[0])
+	for _, v := range volumes {
+		has = append(has, v.Name)
+	}
+	for _, p := range l.m.Group.Source.Pairs {
+		wanted = append(wanted, p.From)
+	}
+	slices.Sort(has)
+	slices.Sort(wanted)
+	if err != nil || !slices.Equal(has, wanted) { // the copy reports the error
+		return ""
+	}
+	return l.local[0]
+}
+
+// clone makes the next epoch in a time that does not depend on the files.
+func (l *loan) clone(ctx context.Context, snapshot, next string) error {
+	defer l.pin(snapshot)()
+	names := map[string]unit.Volume{}
+	for i, p := range l.m.Group.Source.Pairs {
+		names[p.From] = l.m.Volumes[i]
+	}
+	return l.locked(ctx, l.m.Group.ID, func() error {
+		if err := l.Disk.Clone(ctx, snapshot, next, false); err != nil {
+			return err
+		}
+		if err := l.Disk.RenameVolumes(next, names); err != nil {
+			return err
+		}
+		if err := l.Disk.WriteMark(next, []byte("{}")); err != nil {
+			return err
+		}
+		_, err := l.Disk.Version(next) // it flushes
+		return err
+	})
+}
+
 // fill puts the volume of a pair into a folder. The move has the volumes in the order of the pairs.
 func (l *loan) fill(ctx context.Context, i int, dir string) error {
 	from := l.m.Group.Source.Pairs[i].From
@@ -103,6 +151,9 @@ func (l *loan) begin(ctx context.Context, groups record.VolumeGroups, progress f
 		l.time = kept.Time
 		for _, p := range pairs {
 			l.fills = append(l.fills, l.borrow(kept.Machine, p.From))
+			if kept.Machine == l.self {
+				l.local = append(l.local, kept.Snapshot)
+			}
 		}
 		return err
 	case !o.At.IsZero():
@@ -112,6 +163,11 @@ func (l *loan) begin(ctx context.Context, groups record.VolumeGroups, progress f
 	l.time = l.Registry.Now()
 	for _, p := range pairs {
 		l.fills = append(l.fills, l.borrow(p.Machine, p.From))
+		snapshot := ""
+		if g := groups.Of(p.From, l.self); p.Machine == l.self && g.ID != "" {
+			snapshot = lentOf(g.ID, l.m)
+		}
+		l.local = append(l.local, snapshot)
 		if _, isAsked := l.stamps[p.Machine]; isAsked {
 			continue
 		}

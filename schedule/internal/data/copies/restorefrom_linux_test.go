@@ -3,6 +3,7 @@ package copies_test
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -95,12 +96,13 @@ func TestStagingGetsTheDataOfProduction(t *testing.T) {
 				p.Want(fmt.Sprint(len(plan.Volumes), plan.Units, plan.Jobs, plan.IsReversed), `2 \[staging-db.container\] \[staging-migrate.service\] false`)
 				_, err := plan.Apply(p.Limited(), p.Client, nil)
 				p.OK(err)
+				p.Locked(func() { p.Want(p.Borrowed, map[string]string{"m1": "0", "m2": "2"}[c.machine]) })
 
 				p.Want(fmt.Sprint(rowsOfShop(p, "_data") >= rows, rowsOfShop(p, "_log") == rowsOfShop(p, "_data")), "true true")
 				p.Want(slices.Contains(filesOf(p, "staging_data"), own[0]), "false")
 				p.Want(fmt.Sprint(p.StartsOf("staging-db.container"), p.StartsOf("staging-migrate.service")), "2 2")
 				p.Want(strings.Contains(kinds(p), "work"), "false")
-				p.Want(describeShop(p) == before, "true")
+				p.Want(describeShop(p), regexp.QuoteMeta(before))
 				p.Want(p.Problems(), "")
 				if c.options == "Pool=no" {
 					return

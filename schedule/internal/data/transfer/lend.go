@@ -61,7 +61,22 @@ func (Pooled) FillAs(ctx context.Context, dir, from string, to unit.Volume, fill
 	if err := fill(ctx, aside); err != nil {
 		return err
 	}
-	folder := filepath.Join(aside, Folder(from))
+	return moveVolume(filepath.Join(aside, Folder(from)), dir, to)
+}
+
+// RenameVolumes gives each volume of a subvolume its next name. Those names differ from all present ones.
+func (p Pooled) RenameVolumes(name string, next map[string]unit.Volume) error {
+	dir := p.Path(name)
+	for from, to := range next {
+		if err := moveVolume(filepath.Join(dir, Folder(from)), dir, to); err != nil {
+			return fmt.Errorf("volume %s: %w", from, err)
+		}
+	}
+	return nil
+}
+
+// moveVolume makes the folder of a volume that of another one in dir.
+func moveVolume(folder, dir string, to unit.Volume) error {
 	var m manifest
 	text, err := os.ReadFile(filepath.Join(folder, manifestName))
 	if err := cmp.Or(err, json.Unmarshal(text, &m)); err != nil {

@@ -47,6 +47,7 @@ type Pools struct {
 	Clock  int              // the last row
 
 	CopyTime    time.Duration
+	Borrowed    int // the volumes that a restore has copied from another application
 	CutCopies   int // the number of next copies whose connection breaks
 	FullCopies  int
 	Backups     []SavedBackup

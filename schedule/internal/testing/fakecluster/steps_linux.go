@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -134,6 +135,7 @@ func (d *PoolDisk) ReceiveVolume(ctx context.Context, r io.Reader, dir, volume s
 	}
 	return d.use(dir, func(t *Tree) error {
 		t.Rows[volume] = rows
+		d.P.Borrowed++
 		return nil
 	})
 }
@@ -147,6 +149,19 @@ func (d *PoolDisk) FillAs(ctx context.Context, dir, from string, to unit.Volume,
 		*t = *t.Clone()
 		t.Rows[to.Name] = aside.Rows[from]
 		t.Volumes = append(slices.Clip(t.Volumes), to)
+		return nil
+	})
+}
+
+func (d *PoolDisk) RenameVolumes(name string, next map[string]unit.Volume) error {
+	return d.change(name, func(t *Tree) error {
+		rows := map[string][]int{}
+		t.Volumes = nil
+		for _, from := range slices.Sorted(maps.Keys(next)) {
+			rows[next[from].Name] = t.Rows[from]
+			t.Volumes = append(t.Volumes, next[from])
+		}
+		t.Rows = rows
 		return nil
 	})
 }
