@@ -93,6 +93,7 @@ type healthCheck struct {
 	mu      sync.Mutex
 	result  string // see record.UnitState.Health; guarded by mu
 	checked bool   // the opposite of Run.Unchecked; guarded by mu
+	isTried bool   // a check of this process has ended, also without a result; guarded by mu
 	isSlow  bool   // all checks since the last success have failed by isSilentSite; guarded by mu
 }
 
@@ -109,6 +110,7 @@ type checkResult struct {
 	health      string // see record.UnitState.Health
 	isUnchecked bool   // see stored.Run.Unchecked
 	isSlow      bool   // the unit fails its check, but may only be slow to answer
+	isUntried   bool   // the first check of the process has not ended
 	begin       time.Time
 }
 
@@ -140,6 +142,7 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 		c.begin = time.Now() // a process that is older than the agent may have passed long ago
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.begin = s.Since
+			c.isTried = true
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 			isFailing := e.Health != "" && e.Health != record.Healthy
 			c.isSlow = isFailing && e.Run.Serving != ""
@@ -151,7 +154,7 @@ func (h *healthChecks) result(u record.Unit, s unit.State) checkResult {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return checkResult{health: c.result, isUnchecked: !c.checked, isSlow: c.isSlow, begin: c.begin}
+	return checkResult{health: c.result, isUnchecked: !c.checked, isSlow: c.isSlow, isUntried: !c.isTried, begin: c.begin}
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
@@ -280,9 +283,9 @@ func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPo
 	return traffic.Of(m).Reach(record.Backend{Machine: m.ID, Addr: own}, r.Addr), nil
 }
 
-// inherit lets the last result of a unit hold until the first check with its next file.
-func (h *healthChecks) inherit(name string) {
-	c := h.checks[name]
+// inherit lets the last result of a run hold until its first check with another file, or under another name.
+func (h *healthChecks) inherit(name, former string) {
+	c := h.checks[former]
 	if c == nil {
 		return
 	}
@@ -327,9 +330,19 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 		if !errors.Is(err, unit.ErrStarting) || c.limit > 0 && time.Since(begin) >= c.limit { // else the last result holds
 			c.set(result, isSilentSite(err), changed)
 		}
+		c.noteTry(changed)
 		if wait.Sleep(ctx, next) != nil {
 			return
 		}
+	}
+}
+
+func (c *healthCheck) noteTry(changed chan<- struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.isTried {
+		c.isTried = true
+		wait.Notify(changed)
 	}
 }
 

@@ -68,12 +68,13 @@ func (p *publisher) isCaughtUp() bool {
 // unitReport is what the agent publishes about one unit. The zero value means that the unit is not
 // loaded and has no entries in the registry.
 type unitReport struct {
-	state    unit.State
-	health   string // see record.UnitState.Health
-	run      stored.Run
-	launched bool
-	leaving  bool // it is launched, but no longer desired here
-	isSlow   bool // see checkResult
+	state     unit.State
+	health    string // see record.UnitState.Health
+	run       stored.Run
+	launched  bool
+	leaving   bool // it is launched, but no longer desired here
+	isSlow    bool // see checkResult
+	isUntried bool // likewise
 }
 
 // publication contains the current record of a unit, and the record that the

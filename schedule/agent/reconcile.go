@@ -192,8 +192,9 @@ func (a *Agent) runReconciler(ctx context.Context, m record.Machine, cache *reco
 	r.copies = &servedCopies{
 		machine: m.ID, connections: a.cfg.Host.Connections, private: a.cfg.Host.PrivateConnections, earlier: a.saved.units(),
 		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
-		awaitLast: a.cfg.Host.AwaitLastInstance,
-		health:    &r.health,
+		awaitLast:       a.cfg.Host.AwaitLastInstance,
+		awaitWithdrawal: a.cfg.Host.AwaitWithdrawal,
+		health:          &r.health,
 	}
 	r.supplies = &supplies{
 		registry: r.registry, machine: m.ID, chores: &r.chores, alarm: &r.alarm, log: r.log, settled: map[string]bool{},
@@ -311,6 +312,7 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.dropSpentStandIns(actual)
 	if !r.alone && r.reroute(ctx, actual) {
 		wait.Notify(r.changed)
 		return nil
@@ -437,7 +439,7 @@ func (r *reconciler) recordOf(ctx context.Context, s unit.State) unitReport {
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-	return unitReport{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isSlow: check.isSlow}
+	return unitReport{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isSlow: check.isSlow, isUntried: check.isUntried}
 }
 
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows
@@ -563,9 +565,9 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task, actual 
 	var err error
 	switch op {
 	case unload:
-		err = r.runner.Unload(ctx, names...)
+		err = r.unload(ctx, names, actual)
 	case load:
-		err = r.runner.Load(ctx, units...)
+		err = r.load(ctx, units, actual)
 	case stop:
 		err = r.runner.Stop(ctx, names...)
 	case start:

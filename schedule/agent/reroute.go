@@ -29,7 +29,7 @@ func (r *reconciler) reroute(ctx context.Context, actual map[string]unit.State) 
 			r.log.Warn("unit cannot be rerouted, so it restarts", "unit", name, "err", err)
 			continue
 		}
-		r.health.inherit(name)
+		r.health.inherit(name, name)
 		r.keepLatePoint(ctx, u)
 		r.log.Info("unit has its new routes", "unit", name)
 		hasChanged = true

@@ -15,19 +15,19 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/layout"
 	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
-	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
 )
 
-// withdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn.
+// withdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn. It limits
+// the wait for a machine that does not confirm this.
 const withdrawTime = 5 * time.Second
 
 // servedCopies has the loaded units with Expose= or Host=. It is owned by the reconciler. A copy stops in
 // these steps:
 //
 //  1. The agent publishes that it is withdrawn. Ports, proxies and DNS prefer other instances.
-//  2. The agent waits for withdrawTime.
+//  2. The agent waits until all machines have confirmed that.
 //  3. The agent waits until the unit has no connections, or for its DrainTimeout.
 //
 // Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
@@ -35,17 +35,18 @@ const withdrawTime = 5 * time.Second
 // Step 2 cannot help the clients of the last instance. That instance waits only until the proxies hold the requests
 // for its Host=, and have none open. Step 3 then counts the connections of its other ports.
 type servedCopies struct {
-	machine     string
-	connections func(context.Context, uint16) (int, error)         // may be nil
-	private     func(context.Context, netip.AddrPort) (int, error) // likewise
-	awaitLast   func(context.Context, string, []unit.Route) error  // likewise
-	earlier     recordstore.Assignment                             // of the last agent; nil after the first update
-	health      *healthChecks
-	chores      *chores
-	alarm       *alarm
-	changed     chan struct{} // gets an element if a copy is withdrawn or put back
-	byUnit      map[string]*servedCopy
-	behind      map[string]time.Time // the other units that are about to stop, and since when; see awaitSites
+	machine         string
+	connections     func(context.Context, uint16) (int, error)         // may be nil
+	private         func(context.Context, netip.AddrPort) (int, error) // likewise
+	awaitLast       func(context.Context, string, []unit.Route) error  // likewise
+	awaitWithdrawal func(context.Context, string, []netip.Addr) error  // likewise
+	earlier         recordstore.Assignment                             // of the last agent; nil after the first update
+	health          *healthChecks
+	chores          *chores
+	alarm           *alarm
+	changed         chan struct{} // gets an element if a copy is withdrawn or put back
+	byUnit          map[string]*servedCopy
+	behind          map[string]time.Time // the other units that are about to stop, and since when; see awaitSites
 }
 
 type servedCopy struct {
@@ -92,12 +93,14 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && procedure.IsTrial(*c.Move, cs.machine) || c.RollingOut() && c.stored == c.Rollout.New && !c.Rollout.Stored.IsProven
-		isUnproven := twin.IsStandIn(name) && !standin.HasPassed(c.Unit) || c.Move != nil && c.Move.Phase == record.MoveOverlapping && c.Machine != cs.machine
+		isUnproven := twin.IsStandIn(name) || c.Move != nil && c.Move.Phase == record.MoveOverlapping && c.Machine != cs.machine
 		switch {
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
 			rec.run.Serving = stored.ServingWithdrawn
+		case rec.isUntried: // its port is often still closed, and the proxies would drop it again when it opens
+			continue
 		case rec.health == "" || rec.isSlow: // a slow answer is better than none
 			rec.run.Serving = stored.ServingUnchecked
 		case isUnproven, isOnTrial && !rec.run.Steady:
@@ -122,7 +125,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 			}
 			wait.Notify(cs.changed)
 		}
-		if stopping && !c.withdrawn.IsZero() && !failsOver(c.Unit) && !cs.isDrained(ctx, c, s.Private) {
+		if stopping && !c.withdrawn.IsZero() && !failsOver(c.Unit) && !cs.isDrained(ctx, c, actual) {
 			draining = append(draining, c)
 		}
 	}
@@ -133,12 +136,13 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 func failsOver(u record.Unit) bool { return u.Move != nil && u.Move.Cause == record.MoveFailover }
 
 // isDrained reports whether steps 2 and 3 are over.
-func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
+func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, actual map[string]unit.State) bool {
 	routes := c.Routes()
+	private := actual[c.Name].Private
 	isLast := cs.isLast(ctx, c.Name, routes, c.withdrawn)
 	if isLast {
 		routes = withoutSites(routes)
-	} else if !cs.alarm.isPast(c.withdrawn.Add(withdrawTime)) {
+	} else if !cs.isConfirmed(ctx, c, actual) && !cs.alarm.isPast(c.withdrawn.Add(withdrawTime)) {
 		return false
 	}
 	hasNoneToCount := cs.connections == nil || len(routes) == 0
@@ -156,6 +160,25 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 		})
 	})
 	return done
+}
+
+// isConfirmed reports whether Config.Host.AwaitWithdrawal has returned. The clients of a global unit or of a floating
+// address may come through a balancer or a router, which confirms nothing.
+func (cs *servedCopies) isConfirmed(ctx context.Context, c *servedCopy, actual map[string]unit.State) bool {
+	isFloating := slices.ContainsFunc(c.Routes(), func(r unit.Route) bool { return r.Addr.IsValid() })
+	if cs.awaitWithdrawal == nil || c.Global() || isFloating {
+		return false
+	}
+	s := actual[c.Name]
+	addresses := []netip.Addr{s.Private, s.Address, cs.health.machine.Load().PublicIP}
+	if actual[twin.StandIn(c.Name)].IsActive() { // DNS has no other instance to give
+		addresses = nil
+	}
+	name := c.Name
+	done, err := cs.chores.result(ctx, fmt.Sprint("withdrawal ", name, c.withdrawn), func(ctx context.Context) error {
+		return cs.awaitWithdrawal(ctx, name, addresses)
+	})
+	return done && err == nil
 }
 
 // isLast reports whether Config.Host.AwaitLastInstance has returned for a unit that has been about to stop since a time.

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/base/stored"
 	"github.com/strakeproject/strake/schedule/internal/layout"
+	"github.com/strakeproject/strake/schedule/internal/layout/procedure"
 	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
 	"github.com/strakeproject/strake/unit"
@@ -52,6 +53,9 @@ func (r *rollouts) isGathered(u record.Unit) bool {
 func (r *rollouts) isGroupMoving(u record.Unit) bool {
 	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
+		if other.Move != nil && name != u.Name { // the stand-in of another unit leaves the group where it is
+			return procedure.KindOf(*other.Move) != procedure.StandIn
+		}
 		return other.Move != nil
 	})
 }
@@ -270,7 +274,15 @@ func dataHint(v record.Verdict) string {
 // onTrial returns what a trial needs to know about a unit with a verdict.
 func (ob *observer) onTrial(u record.Unit, v record.Verdict) trial.Unit {
 	m, _ := ob.cache.Machine(v.Machine)
-	return trial.Unit{Unit: u, Verdict: v, State: ob.states(u)[v.Machine], Tied: ob.layout.Group(u.Name) != nil, Confirms: m.Moves}
+	passed, wasSecondRun := ob.passed[unitOnMachine{u.Name, v.Machine}]
+	return trial.Unit{
+		Unit:      u,
+		Verdict:   v,
+		State:     ob.states(u)[v.Machine],
+		Tied:      ob.layout.Group(u.Name) != nil,
+		Confirms:  m.Moves,
+		HasPassed: wasSecondRun && passed.Equal(v.Since),
+	}
 }
 
 func (ob *observer) whyUnplaced(name string) string {

@@ -28,8 +28,9 @@ type observer struct {
 	files  map[fileOfUnit]record.Unit
 	busy   map[string]int // units with a move or a rollout under way, by groupOf
 	sites  siteTrials
-	lulls  map[string]*lull // by unit
-	next   time.Time        // of the next iteration if nothing changes; zero if there is none
+	lulls  map[string]*lull            // by unit
+	passed map[unitOnMachine]time.Time // the begin of each second run that has passed its trial
+	next   time.Time                   // of the next iteration if nothing changes; zero if there is none
 }
 
 type fileOfUnit struct {

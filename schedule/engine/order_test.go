@@ -3,8 +3,11 @@ package engine_test
 import (
 	"context"
 	"fmt"
+	"net"
+	"net/netip"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -98,9 +101,97 @@ func TestTheOrderOfAnUpdateFollowsFromItsFile(t *testing.T) {
 				w.Want(w.Where(fakecluster.WebUnit), home)
 				w.Want(w.StartsOf("shop-db.container"), "1")
 				w.Want(w.StartsOf(fakecluster.WebStandIn) > 0, fmt.Sprint(c.outcomes == "served"))
+				w.Want(w.StartsOf(fakecluster.WebStandIn)+w.StartsOf(fakecluster.WebUnit), "4")
 			})
 		})
 	}
+}
+
+// timeOfUpdate returns how long an apply takes, if each withdrawal is confirmed at once.
+func timeOfUpdate(w *fakecluster.World, project string) time.Duration {
+	configure := w.Configure
+	w.Configure = func(cfg *agent.Config) {
+		configure(cfg)
+		cfg.Host.AwaitWithdrawal = func(context.Context, string, []netip.Addr) error { return nil }
+	}
+	for _, id := range []string{"m1", "m2", "m3"} {
+		w.PowerOn(id)
+	}
+	time.Sleep(time.Minute)
+	begin := time.Now()
+	w.Want(w.Up(project), "<nil>")
+	return time.Since(begin)
+}
+
+func TestAnUpdateHasOneTrial(t *testing.T) {
+	t.Parallel()
+	const grace = 20 * time.Second
+	site := func(name, version, more string) string {
+		const format = "  %[1]s: {image: web, restart: always, expose: [80], labels: {model.Private: 'yes', model.Stateless: 'yes', v: '%[2]s'}, " +
+			"x-fleet: {Host: %[1]s.example, HealthGrace: %[3]v}%[4]s}\n"
+		return fmt.Sprintf(format, name, version, grace, more)
+	}
+	const db = "\n  db: {image: db, restart: always, volumes: [./rows:/rows]}\n"
+	for name, project := range map[string]func(version string) string{
+		"beside its data": func(v string) string { return db + site("web", v, ", depends_on: [db]") },
+		"two sites": func(v string) string {
+			return db + site("web", v, ", depends_on: [db]") + site("api", v, ", depends_on: [db]")
+		},
+		"on another machine": func(v string) string { return "\n" + site("web", v, "") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakecluster.Run(t, func(w *fakecluster.World) {
+				openSite(w, project("1"))
+				if got := timeOfUpdate(w, project("2")); got < grace || got > grace+3*time.Second {
+					t.Errorf("got an update of %v, want one trial of %v", got, grace)
+				}
+				w.Want(w.StartsOf(fakecluster.WebStandIn)+w.StartsOf(fakecluster.WebUnit), "2")
+			})
+		})
+	}
+}
+
+func TestAMachineWithoutSlotsStartsTheNewVersionAgain(t *testing.T) {
+	t.Parallel()
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		v := openSite(w, siteBesideData("", ""))
+		configure := w.Configure
+		w.Configure = func(cfg *agent.Config) {
+			configure(cfg)
+			cfg.Host.Slots = nil
+		}
+		if got := timeOfUpdate(w, siteBesideData("v: 2", "")); got < 10*time.Second {
+			t.Errorf("got an update of %v, want a trial for each run", got)
+		}
+		wantVisits(w, v, "served")
+		w.Want(w.StartsOf(fakecluster.WebUnit), "2")
+	})
+}
+
+func TestASiteGetsNoRequestBeforeItsFirstCheck(t *testing.T) {
+	t.Parallel()
+	fakecluster.Run(t, func(w *fakecluster.World) {
+		v := openSite(w, siteBesideData("", ""))
+		configure := w.Configure
+		var opens time.Time
+		w.Configure = func(cfg *agent.Config) {
+			configure(cfg)
+			dial := cfg.Host.Dial
+			cfg.Host.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+				if time.Now().Before(opens) {
+					time.Sleep(40 * time.Millisecond)
+					return nil, syscall.ECONNREFUSED
+				}
+				return dial(ctx, network, address)
+			}
+		}
+		home := w.Where(fakecluster.WebUnit)
+		w.PowerOff(home)
+		time.Sleep(time.Minute)
+		opens = time.Now().Add(20 * time.Second)
+		w.PowerOn(home)
+		wantVisits(w, v, "served refused served")
+	})
 }
 
 func TestTheChoiceOfAnOrderChangesNoOtherService(t *testing.T) {
@@ -223,7 +314,7 @@ func TestAFaultWhileBothVersionsRunLeavesOneWholeRelease(t *testing.T) {
 		},
 	}
 	var delays []time.Duration
-	for delay := time.Second; delay < 25*time.Second; delay += 3 * time.Second {
+	for delay := time.Second; delay < 13*time.Second; delay += 300 * time.Millisecond {
 		delays = append(delays, delay)
 	}
 	for name, delay := range sweep.Pairs(sweep.Names(faults), delays) {

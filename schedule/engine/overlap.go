@@ -51,6 +51,9 @@ func (mv *mover) overlap(ctx context.Context, m record.Move, w *phaseWatch) (rec
 	case problem != "":
 		return fail(m, problem), nil
 	case passed:
+		for _, u := range units {
+			mv.passed[unitOnMachine{u.Name, m.To}] = mv.judgeSecondRun(u).Since
+		}
 		return succeed(m), nil
 	}
 	return m, nil

@@ -86,6 +86,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]record.Unit{}, map[unitOnMachine]*update{}
 	r.mover.watches = map[string]*phaseWatch{}
 	r.lulls = map[string]*lull{}
+	r.passed = map[unitOnMachine]time.Time{}
 	for {
 		_ = wait.Sleep(ctx, min(time.Duration(1+len(r.units)/100)*rolloutDelay, maxRolloutDelay))
 		cache.TakeChanges()

@@ -3,12 +3,9 @@ package engine
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/base/stored"
-	"github.com/strakeproject/strake/schedule/internal/releases/planned"
 	"github.com/strakeproject/strake/schedule/internal/releases/standin"
 	"github.com/strakeproject/strake/schedule/internal/releases/trial"
 	"github.com/strakeproject/strake/schedule/record"
@@ -79,6 +76,7 @@ func (mv *mover) tryStandIn(m record.Move, w *phaseWatch) record.Move {
 	case problem != "":
 		return fail(m, problem)
 	case passed:
+		mv.passed[unitOnMachine{u.Name, m.To}] = tried.Verdict.Since
 		return succeed(m)
 	}
 	return m
@@ -90,26 +88,18 @@ func (mv *mover) hasProvenStandIn(u record.Unit) bool {
 	return exists && standin.HasPassed(s) && s.Hash == u.Rollout.New && mv.isServing(s)
 }
 
-// needsStandIn reports whether a stand-in is on trial, or serves while planned work has its unit down.
+// needsStandIn reports whether a stand-in is on trial, or has passed it and waits for its unit.
 func (mv *mover) needsStandIn(u record.Unit) bool {
 	g := u.Stored.SecondRun
-	if g.Machine != u.Machine || u.DesiredState != record.Launched {
+	switch {
+	case g.Machine != u.Machine || u.DesiredState != record.Launched:
+		return false
+	case u.Move != nil && u.Move.StartFirst:
+		return isSecondRunOf(*u.Move, u)
+	case !u.RollingOut() || u.Rollout.New != g.Hash:
 		return false
 	}
-	if u.Move != nil && u.Move.StartFirst {
-		return isSecondRunOf(*u.Move, u)
-	}
-	isItsRollout := u.RollingOut() && u.Rollout.New == g.Hash && u.Rollout.State != record.RolloutFailed
-	if isItsRollout {
-		return u.Rollout.State == record.RolloutUpdating || mv.hasProvenStandIn(u)
-	}
-	mv.continueAt(mv.now.Add(time.Second)) // the excuse ends by time
-	_, isExcused := planned.Excusing(u, mv.now)
-	state := mv.states(u)[u.Machine]
-	isBack := state.Run.Serving == stored.ServingReady && state.State.Hash == u.Hash && u.Hash != g.Hash
-	hasSucceeded := u.Rollout != nil && u.Rollout.State == record.RolloutComplete && state.Run.Serving == stored.ServingReady
-	serves := slices.ContainsFunc(mv.cache.States(twin.StandIn(u.Name)), func(s record.UnitState) bool { return s.Run.Serving != "" })
-	return serves && !isBack && !hasSucceeded && (isExcused || u.RollingOut())
+	return u.Rollout.State == record.RolloutUpdating || u.Rollout.State == record.RolloutPending && mv.hasProvenStandIn(u)
 }
 
 // failedRun returns the unit whose journal tells why a rollout has failed.

@@ -12,6 +12,7 @@ import (
 	"regexp"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/net/privatenet"
 	"github.com/strakeproject/strake/internal/net/subnetenv"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/schedule/internal/sites/admission"
@@ -68,13 +69,22 @@ func readSubnetFile() (subnetenv.File, error) {
 
 // forwardPrivatePorts keeps the private addresses of the containers in the kernel.
 func (n *Node) forwardPrivatePorts(ctx context.Context) error {
+	keeper, err := privatenet.NewKeeper(privatenet.ApplyPrivate)
+	if err != nil {
+		return err
+	}
+	defer keeper.Close()
 	for own := range n.units.Forwards(ctx) {
 		active, err := n.units.Agent.ActiveUnits(ctx)
 		if err != nil {
 			continue // the part "unit states" reports it
 		}
 		subnet, _ := overlaySubnet() // the overlay reports it
-		if err := n.router.Forward(ctx, own, active, subnet.Addr()); err != nil {
+		private, err := n.router.Private(ctx, own, active, subnet.Addr())
+		if err == nil {
+			err = keeper.Keep(private)
+		}
+		if err != nil {
 			return err
 		}
 		n.setFailure(partPrivatePorts, "")

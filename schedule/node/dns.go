@@ -77,7 +77,7 @@ func (n *Node) serveDNS(ctx context.Context) (err error) {
 	}
 	n.setFailure(partDNS, "")
 	resolver := &dns.Resolver{Client: resolverClient}
-	return dns.Serve(ctx, dns.Config{Registry: (*registry.Registry)(n.registry), Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Resolver: resolver}, s.udp, s.tcp)
+	return dns.Serve(ctx, dns.Config{Registry: (*registry.Registry)(n.registry), Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Resolver: resolver, Answers: &n.answers}, s.udp, s.tcp)
 }
 
 func (n *Node) keepSockets(ctx context.Context, s dnsSockets) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/schedule/internal/base/wording"
 	"github.com/strakeproject/strake/schedule/internal/machine/hostinfo"
 	"github.com/strakeproject/strake/schedule/record"
@@ -39,10 +40,16 @@ func (n *Node) lookForMemoryKills(ctx context.Context) error {
 	if err != nil {
 		return nil // the part "store" reports that, and the last warnings stay
 	}
+	latest := map[string]time.Time{}
+	for service, at := range kills {
+		if service = twin.Original(service); at.After(latest[service]) {
+			latest[service] = at
+		}
+	}
 	var all []record.Finding
 	name := n.id.Self().Name
 	for _, u := range units {
-		at, isKilled := kills[cmp.Or(u.Profile.Service, u.Name)]
+		at, isKilled := latest[cmp.Or(u.Profile.Service, u.Name)]
 		if !isKilled {
 			continue
 		}

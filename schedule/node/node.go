@@ -30,6 +30,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/parts"
 	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
+	"github.com/strakeproject/strake/schedule/internal/sites/dns"
 	"github.com/strakeproject/strake/schedule/internal/sites/router"
 	"github.com/strakeproject/strake/schedule/internal/status/alert"
 	"github.com/strakeproject/strake/schedule/record"
@@ -62,6 +63,7 @@ type Node struct {
 	usage     usage.Recorder
 	disks     hostinfo.DiskWatcher
 	memory    memoryWatch
+	answers   dns.Answers
 	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 
@@ -135,6 +137,7 @@ func (n *Node) newRouter() *router.Router {
 
 		ConnectTimeout: func() time.Duration { return n.timers().scale(500 * time.Millisecond) },
 		ReportOf:       n.trafficOf,
+		Resolved:       n.answers.Cached,
 	})
 }
 
@@ -202,6 +205,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 		ofNode.Agent.Connections = n.router.Connections
 		ofNode.Agent.PrivateConnections = router.PrivateConnections
 		ofNode.Agent.AwaitLastInstance = n.router.AwaitLastInstance
+		ofNode.Agent.AwaitWithdrawal = n.router.AwaitWithdrawal
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, ofNode.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()

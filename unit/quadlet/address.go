@@ -1,6 +1,7 @@
 package quadlet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bridge"
@@ -139,10 +141,11 @@ func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
 			}
 		}
 		m.addresses, err = m.Assign(bridge.Request{
-			Unit:      main.Name,
-			Container: main.PodmanName(),
-			Fixed:     m.fixed,
-			Brief:     podman.IsTrue(main.Value(composefile.Section, "OneOff")),
+			Unit:       main.Name,
+			Container:  main.PodmanName(),
+			FormerName: formerName(main),
+			Fixed:      m.fixed,
+			Brief:      podman.IsTrue(main.Value(composefile.Section, "OneOff")),
 		})
 		if err != nil {
 			return nil, err
@@ -150,6 +153,14 @@ func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
 		all = append(all, m)
 	}
 	return all, nil
+}
+
+// formerName returns the name that a container in a slot has had as a stand-in, or "".
+func formerName(main podman.Part) string {
+	if twin.Original(main.Name) == main.Name {
+		return ""
+	}
+	return twin.StandInContainer(main.PodmanName())
 }
 
 // hasLocalFile reports whether the unit has the file of a network of one machine.
@@ -320,6 +331,10 @@ func (r *Runner) hasItsAddresses(u unit.Unit, q *quadlet) bool {
 	if q.Addresses == nil {
 		return true
 	}
+	u, err := q.Slot.fill(u)
+	if err != nil {
+		return false
+	}
 	r.addresses.Lock()
 	defer r.addresses.Unlock()
 	b := unpack(u).Bundle
@@ -351,9 +366,12 @@ func (q *quadlet) warnAboutNetworks(s *unit.State) {
 func (r *Runner) sweepNetworks(ctx context.Context) {
 	r.addresses.Lock()
 	idle, _ := r.addressBook().Sweep(time.Now(), func(name, network string) bool {
-		q := r.quadlet(name)
-		if q == nil || network == "" {
-			return q != nil
+		if network == "" { // a slot needs its private address only for a stand-in
+			return r.quadlet(r.privateUser(name)) != nil
+		}
+		q := cmp.Or(r.quadlet(name), r.inPlace(name))
+		if q == nil {
+			return false
 		}
 		return q.Addresses == nil || q.Addresses[network] != nil // a service of an earlier release has none
 	})
@@ -361,4 +379,12 @@ func (r *Runner) sweepNetworks(ctx context.Context) {
 	for _, network := range idle {
 		r.removeRules(ctx, network)
 	}
+}
+
+// privateUser returns the unit that has the private address of a place.
+func (r *Runner) privateUser(place string) string {
+	if name := twin.Original(place); name != place {
+		return twin.StandIn(name)
+	}
+	return place
 }

@@ -57,6 +57,7 @@ type compileOptions struct {
 	dir     string // for the input of the generator
 	secrets map[string][]byte
 	images  map[string]string
+	slot    slot // that the unit fills
 
 	isRehearsal bool
 }
@@ -69,7 +70,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	if err != nil {
 		return nil, nil, err
 	}
-	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), HasNames: hasNames}
+	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), HasNames: hasNames, Slot: with.slot}
 	parts = slices.Clone(parts)
 	if q.PublishedAt, err = r.innerAddresses(u); err != nil {
 		return nil, nil, fmt.Errorf("list the addresses of the machine: %w", err)
@@ -115,6 +116,9 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 				return source, source != m.Source || podman.IsRelative(source) && filepath.IsLocal(p.Expand(source))
 			}))
 		}
+		if i == 0 && q.Slot.Name != "" {
+			q.Input = sumOfSlot(q.Slot, options)
+		}
 		f, err := bundlefile.FromPodman(options)
 		if err := errors.Join(err, secrets.err); err != nil {
 			return nil, nil, err
@@ -126,7 +130,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	q.Secrets = secrets.copies
 	q.SecretNames = slices.Sorted(maps.Keys(secrets.values))
 	q.Images, q.pinned = images, pinned
-	q.Input = sumOfInput(q.Hash, input[u.Name].text)
+	q.Input = cmp.Or(q.Input, sumOfInput(q.Hash, input[u.Name].text))
 	dir := with.dir
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, input); err != nil {
@@ -157,7 +161,7 @@ func (r *Runner) install(name string, q *quadlet, b unpacked, a arrival) error {
 	if err := r.checkConflicts(b, a); err != nil {
 		return err
 	}
-	dir := r.versionDir(name, q.Hash)
+	dir := r.versionDir(q.Slot.place(name), q.version())
 	if _, err := os.Lstat(dir); err != nil { // else containers may have mounted the files
 		content, err := b.content(".", ".")
 		if err == nil {
@@ -254,7 +258,7 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 			return nil, err
 		}
 		name := filepath.Base(path)
-		f, err := unit.Parse(bytes.ReplaceAll(text, []byte(q.Hash.Short()+inputSuffix), []byte(q.Hash.Short())))
+		f, err := unit.Parse(bytes.ReplaceAll(text, []byte(q.version().Short()+inputSuffix), []byte(q.version().Short())))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}

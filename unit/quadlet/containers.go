@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -195,7 +196,7 @@ func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, ser
 			r.trouble.note(err)
 			return err
 		}
-		return registerSecrets(ctx, q.Secrets)
+		return errors.Join(q.claimName(ctx, l), registerSecrets(ctx, q.Secrets))
 	})
 }
 
@@ -216,7 +217,7 @@ func (l *listing) check(ctx context.Context, services []unit.Unit) (err error) {
 	}
 	err = l.read(ctx)
 	for _, c := range l.containers {
-		if service := owners[c.Names[0]]; service != "" && service != c.service() {
+		if service := owners[c.Names[0]]; service != "" && twin.Original(service) != twin.Original(c.service()) {
 			return fmt.Errorf("this machine has another container with the name %s", c.Names[0])
 		}
 	}

@@ -31,10 +31,12 @@ import (
 //	.shipped                         JSON: the shipped version of each file
 //	.kept/notes.container/data/F.V   what a container had made of version V of the shipped file F, until an overwrite
 //	.addresses/shop_default.json     the addresses on a network, see address.go
+//	.slots/shop-web.container        the slot of a kept container, see slot.go
 const (
 	shippedFile  = ".shipped"
 	keptDir      = ".kept"
 	addressesDir = ".addresses"
+	slotsDir     = ".slots"
 	unshipped    = "local" // in place of V, for a file that the container has created
 	// replacedSuffix marks a folder that version 0.4.0 was replacing by its copy from memory at a power cut.
 	replacedSuffix = ".rescue-old"

@@ -51,15 +51,17 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	}
 }
 
-// loggingServices returns the services whose lines are the log of a Quadlet file.
+// loggingServices returns the services whose lines are the log of a Quadlet file. The service of a unit has the
+// lines of its slots, too.
 func (r *Runner) loggingServices(name string) []string {
-	if q := r.quadlet(name); q != nil {
-		if ports, _ := r.privateOf(q); ports != nil && len(ports.TCP) > 0 { // it may serve a site
-			return append(q.services(), podman.Part{Name: twin.StandIn(name)}.Service())
-		}
-		return q.services()
+	q := r.quadlet(name)
+	switch {
+	case q == nil: // the unit has left this machine, or is about to come
+		return []string{podman.Part{Name: name}.Service()}
+	case q.Slot.Name != "" && !twin.IsStandIn(name):
+		return slices.DeleteFunc(q.services(), func(service string) bool { return service == q.Main })
 	}
-	return []string{podman.Part{Name: name}.Service()} // the unit has left this machine, or is about to come
+	return q.services()
 }
 
 // linesOf turns the lines of services into those of their Quadlet file.

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/host/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -100,6 +101,17 @@ func sumOfInput(h unit.Hash, text string) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(h.String()+strings.Join(lines, "\n"))))
 }
 
+// sumOfSlot is sumOfInput for a container in a slot. It stays the same when the unit takes over from its stand-in.
+func sumOfSlot(s slot, options []podman.Option) string {
+	var lines []string
+	for _, o := range options {
+		if o.Section == "Container" && o.Name != "ContainerName" {
+			lines = append(lines, o.Name+"="+o.Value)
+		}
+	}
+	return sumOfInput(s.Version, "\n"+strings.Join(lines, "\n"))
+}
+
 // definitionWith identifies all that Podman fixes when it creates the container, or is "" if the unit keeps none.
 // That includes the values of the secrets that Podman copies into the container.
 func (q *quadlet) definitionWith(secrets map[string][]byte) string {
@@ -116,13 +128,13 @@ func (q *quadlet) definitionWith(secrets map[string][]byte) string {
 }
 
 // keepContainer changes the main service of a Compose service in place. It leaves alone a command from a drop-in.
-func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet, services []unit.Unit) error {
+func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet, services []unit.Unit, secrets map[string][]byte) error {
 	p := b.Parts[0]
 	if !p.IsComposeService() || p.Value("Service", "ExecStart") != "" {
 		q.Input = ""
 		return nil
 	}
-	q.Definition = q.definitionWith(r.secrets[p.Name])
+	q.Definition = q.definitionWith(secrets)
 	main := &services[slices.IndexFunc(services, func(s unit.Unit) bool { return s.Name == q.Main })]
 	if err := addMemoryFolders(b, main); err != nil {
 		return err
@@ -236,7 +248,7 @@ func (r *Runner) removeOutdated(ctx context.Context, names []string, l *listing)
 	units := map[string]*quadlet{}
 	for _, name := range names {
 		if q := r.quadlet(name); q != nil && len(q.Containers) > 0 {
-			units[name] = q
+			units[q.Slot.place(name)] = q
 		}
 	}
 	if len(units) == 0 {
@@ -268,8 +280,10 @@ func (r *Runner) removeOutdated(ctx context.Context, names []string, l *listing)
 // outdatedContainers also reports whether the unit has a container that stays.
 func (r *Runner) outdatedContainers(name string, q *quadlet, all []container) (outdated []container, hasOther bool) {
 	for _, c := range all {
-		isOutdated := r.unitOf(c) == name && c.Labels[definitionLabel] != q.Definition
-		if isOutdated && c.State != "running" {
+		place := r.unitOf(c)
+		isOutdated := place == name && c.Labels[definitionLabel] != q.Definition
+		isInFormerSlot := place != name && twin.Original(place) == name && r.inPlace(place) == nil
+		if (isOutdated || isInFormerSlot) && c.State != "running" {
 			outdated = append(outdated, c)
 		} else if q.owns(c.service()) {
 			hasOther = true
@@ -293,17 +307,27 @@ func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string)
 	for _, file := range adopted {
 		byUnit[file.Name()] = slices.Clip(byUnit[file.Name()])
 	}
-	for _, name := range slices.Sorted(maps.Keys(byUnit)) {
-		if r.quadlet(name) != nil || !hasLeft(name) {
+	for _, place := range slices.Sorted(maps.Keys(byUnit)) {
+		name := r.userOf(place)
+		if r.inPlace(place) != nil || !hasLeft(name) {
 			continue
 		}
-		err = errors.Join(err, os.RemoveAll(r.adoptedFile(name)))
-		for _, c := range byUnit[name] {
+		err = errors.Join(err, os.RemoveAll(r.adoptedFile(name)), os.RemoveAll(r.slotFile(name)))
+		for _, c := range byUnit[place] {
 			removal := func(ctx context.Context) error { return removeContainers(ctx, c) }
 			err = errors.Join(err, r.podman.do(ctx, "remove "+c.ID, removal)) // a later Load must not find it
 		}
 	}
 	return errors.Join(err, r.forgetGivenAccess(ctx))
+}
+
+// userOf returns the unit or the stand-in that would start the kept container in a place.
+func (r *Runner) userOf(place string) string {
+	name := twin.Original(place)
+	if name == place || r.readSlotNote(name).Slot.Name == place {
+		return name
+	}
+	return twin.StandIn(name)
 }
 
 // removeContainers also removes the containers in their namespaces, which cannot start without them. As with Docker,

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/net/netns"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
@@ -77,6 +78,10 @@ type privateRun struct {
 	addr, to  netip.Addr // zero if the container is on no bridge of the machine
 	began     time.Time
 
+	// A run in a slot has the device of that bridge, and its first address there in each family.
+	bridge  string
+	subnets []netip.Prefix
+
 	// listeners are the ports on which the container has listened. They pass to its next run: until the container
 	// listens again, the machine would get its clients.
 	listeners []uint16
@@ -87,11 +92,14 @@ type privateRun struct {
 const (
 	// forwardInterval is the time after which Forwards repeats itself.
 	forwardInterval = 2 * time.Second
-	// The listeners of a container are read after each youngInterval in its youth, and later after each oldInterval.
-	youth         = 30 * time.Second
-	youngInterval = 250 * time.Millisecond
-	oldInterval   = 10 * time.Second
+	// The pause between two looks at the listeners of a container is a quarter of its age, within these limits.
+	minLookPause = 250 * time.Millisecond
+	maxLookPause = 10 * time.Second
 )
+
+func (run privateRun) nextLook() time.Time {
+	return run.looked.Add(min(max(run.looked.Sub(run.began)/4, minLookPause), maxLookPause))
+}
 
 // Forwards yields the Forwards of all running containers until ctx ends. The caller puts them into the kernel. It
 // yields after each change and at least every two seconds, so the caller can repair its rules. Only one loop may run.
@@ -102,7 +110,8 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]podmanhost.Forward] {
 		for ctx.Err() == nil {
 			delay := wait.UntilBeat(forwardInterval)
 			states, err := r.States(ctx)
-			all, hasYoung := r.forwards(ctx, states)
+			_ = r.lendIdentities(ctx) // the states have the failures
+			all, nextLook := r.forwards(ctx, states)
 			isNews := !time.Now().Before(due) || !reflect.DeepEqual(all, last)
 			if err == nil && isNews {
 				last = all
@@ -111,8 +120,8 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]podmanhost.Forward] {
 					return
 				}
 			}
-			if hasYoung {
-				delay = min(delay, youngInterval)
+			if !nextLook.IsZero() {
+				delay = min(delay, max(time.Until(nextLook), minLookPause))
 			}
 			select {
 			case <-ctx.Done():
@@ -123,7 +132,8 @@ func (r plumbing) Forwards(ctx context.Context) iter.Seq[[]podmanhost.Forward] {
 	}
 }
 
-func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []podmanhost.Forward, hasYoung bool) {
+// forwards also returns the time of the next look at a young container, or zero. The others wait for forwardInterval.
+func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []podmanhost.Forward, nextLook time.Time) {
 	for _, s := range states {
 		q := r.quadlet(s.Name)
 		if q == nil || !s.Private.IsValid() {
@@ -135,15 +145,44 @@ func (r *Runner) forwards(ctx context.Context, states []unit.State) (all []podma
 		}
 		f := podmanhost.Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
 		if !ports.IsClosed {
-			hasYoung = hasYoung || time.Since(run.began) < youth
 			for _, port := range r.listenersOf(ctx, q, run) {
 				f.TCP[port] = port
+			}
+			_, run = r.privateOf(q)
+			isYoung := run.nextLook().Sub(run.looked) < forwardInterval
+			if isYoung && (nextLook.IsZero() || run.nextLook().Before(nextLook)) {
+				nextLook = run.nextLook()
 			}
 		}
 		maps.Copy(f.TCP, ports.TCP)
 		all = append(all, f)
+		if former := r.formerOf(q); former.To == f.To && time.Now().Before(former.until) {
+			all = append(all, former.Forward)
+		}
 	}
-	return all, hasYoung
+	return all, nextLook
+}
+
+// formerForward is the private address that a run has had as a stand-in. Proxies use it until they have seen the next state.
+type formerForward struct {
+	podmanhost.Forward
+	until time.Time
+}
+
+const formerLife = time.Minute
+
+// formerForward is for a stand-in. The caller must hold Runner.mu.
+func (q *quadlet) formerForward() formerForward {
+	if q.Private == nil {
+		return formerForward{}
+	}
+	return formerForward{podmanhost.Forward{Addr: q.private.addr, To: q.private.to, TCP: q.Private.TCP}, time.Now().Add(formerLife)}
+}
+
+func (r *Runner) formerOf(q *quadlet) formerForward {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return q.former
 }
 
 func (r *Runner) privateOf(q *quadlet) (*privatePorts, privateRun) {
@@ -154,7 +193,7 @@ func (r *Runner) privateOf(q *quadlet) (*privatePorts, privateRun) {
 
 // listenersOf returns the ports on which a container accepts connections from outside, or has done so.
 func (r *Runner) listenersOf(ctx context.Context, q *quadlet, run privateRun) []uint16 {
-	if time.Since(run.began) > youth && time.Since(run.looked) < oldInterval {
+	if time.Now().Before(run.nextLook()) {
 		return run.listeners
 	}
 	listeners, err := run.namespace.Listeners(ctx)
@@ -205,7 +244,7 @@ func (r *Runner) findPrivateRuns(services map[string]unit.State) {
 		if ports == nil || isKnown || !isRunning {
 			continue
 		}
-		next, err := r.newPrivateRun(name, main.MainPID, subnet)
+		next, err := r.newPrivateRun(name, q, main.MainPID, subnet)
 		r.mu.Lock()
 		q.privateErr = err
 		if err == nil {
@@ -217,7 +256,7 @@ func (r *Runner) findPrivateRuns(services map[string]unit.State) {
 	}
 }
 
-func (r *Runner) newPrivateRun(name string, conmon int, subnet netip.Prefix) (privateRun, error) {
+func (r *Runner) newPrivateRun(name string, q *quadlet, conmon int, subnet netip.Prefix) (privateRun, error) {
 	run := privateRun{conmon: conmon, began: time.Now()}
 	var err error
 	if run.namespace, err = netns.Below(conmon); err != nil {
@@ -226,10 +265,27 @@ func (r *Runner) newPrivateRun(name string, conmon int, subnet netip.Prefix) (pr
 	if run.to = run.namespace.Behind(netns.Host); !run.to.IsValid() {
 		return run, nil
 	}
+	if q.Slot.Name != "" {
+		if err := run.findBridge(); err != nil {
+			return run, err
+		}
+	} else {
+		q.announce(run.namespace)
+	}
+	if twin.IsStandIn(name) {
+		name = q.Slot.place(name)
+	}
 	r.addresses.Lock()
 	defer r.addresses.Unlock()
 	run.addr, err = r.addressBook().Reserve(podman.OverlayNetwork, subnet, name)
 	return run, errors.Join(err, r.saveOverlayFile()) // it has a new range
+}
+
+// announce tells the neighbors of a run about its addresses, which a run in a slot may have had before.
+func (q *quadlet) announce(namespace netns.Namespace) {
+	for _, addresses := range q.Addresses {
+		_ = namespace.Announce(addresses[0]) // else they find it after some seconds
+	}
 }
 
 // addPrivate completes the state of a unit, given the state of its main service. The caller must hold Runner.mu.

@@ -122,6 +122,11 @@ func rulesFile(dir, network string) string { return filepath.Join(rulesDir(dir),
 
 func tableOf(network string) string { return "inet strake-network-" + bridge.Tag(network) }
 
+// tableText returns the input for nft that replaces the table of a network.
+func tableText(network, chains string) string {
+	return fmt.Sprintf("table %[1]s\ndelete table %[1]s\ntable %[1]s {\n%s}\n", tableOf(network), chains)
+}
+
 // installRules writes the files for the rules of a service. It returns the options that load them.
 func (r *Runner) installRules(q *quadlet, b podman.Bundle, members []member) (options []podman.Option, _ error) {
 	nft := nftProgram()
@@ -134,8 +139,7 @@ func (r *Runner) installRules(q *quadlet, b podman.Bundle, members []member) (op
 		if err != nil {
 			return nil, err
 		}
-		text := fmt.Sprintf("table %[1]s\ndelete table %[1]s\ntable %[1]s {\n%s}\n", tableOf(m.Name), chains)
-		if err := writeRuntimeFile(rulesFile(r.cfg.Dir, m.Name), []byte(text)); err != nil {
+		if err := writeRuntimeFile(rulesFile(r.cfg.Dir, m.Name), []byte(tableText(m.Name, chains))); err != nil {
 			return nil, err
 		}
 		load := escapeSpecifiers(podman.Quote(nft, "-f", rulesFile(r.cfg.Dir, m.Name)))

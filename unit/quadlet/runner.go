@@ -31,6 +31,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
@@ -103,6 +104,8 @@ type Runner struct {
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
 
+	lending sync.Mutex // held in lendIdentities; locked after files, and before addresses
+
 	addresses sync.Mutex // held while the addresses on networks change; locked after files, and before mu
 
 	started chan struct{} // capacity 1; wakes Forwards
@@ -174,6 +177,9 @@ func (r *Runner) findUnits(ctx context.Context) error {
 	}
 	found, err := readRecords(r.cfg.Dir)
 	maps.Copy(r.units, found)
+	for name, q := range found {
+		r.takeOver(name, q) // Adopt was interrupted
+	}
 	return err
 }
 
@@ -241,6 +247,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	}
 	isCurrent := slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) && maps.Equal(q.Images, r.imagesFor(u))
 	isCurrent = isCurrent && q.Definition == q.definitionWith(secrets)
+	isCurrent = isCurrent && (q.Slot.Name == "" || q.isLoaded(states)) // Adopt may have been interrupted
 	switch {
 	case isCurrent && q.isRunning(states): // an upgrade does not touch a running unit
 		return nil
@@ -254,7 +261,17 @@ func (q *quadlet) isRunning(services []unit.State) bool {
 	return slices.ContainsFunc(services, func(s unit.State) bool { return q.owns(s.Name) && !s.IsDown() })
 }
 
+func (q *quadlet) isLoaded(services []unit.State) bool {
+	return !slices.ContainsFunc(q.services(), func(name string) bool {
+		return !slices.ContainsFunc(services, func(s unit.State) bool { return s.Name == name })
+	})
+}
+
 func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
+	return r.loadIn(ctx, r.slotFor, units...)
+}
+
+func (r *Runner) loadIn(ctx context.Context, slotFor func(unit.Unit) slot, units ...unit.Unit) error {
 	states, err := r.runner.States(ctx)
 	if err != nil {
 		return err
@@ -265,8 +282,10 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	var containers listing
 	for _, u := range units {
 		compiled, err := []unit.Unit{u}, error(nil)
+		var place slot
 		if unit.Name(u.Name).IsQuadlet() {
-			compiled, err = r.add(ctx, u, states, &containers)
+			place = slotFor(u)
+			compiled, err = r.add(ctx, u, place, states, &containers)
 			for i := 0; i < len(compiled) && err == nil; i++ {
 				compiled[i], err = r.hide(compiled[i])
 			}
@@ -275,8 +294,8 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 		}
 		if err != nil {
 			errs = append(errs, &unit.RunError{Op: "load", Unit: u.Name, Err: err})
-			if r.quadlet(u.Name) == nil {
-				r.removeFiles(ctx, u.Name, &quadlet{})
+			if r.quadlet(u.Name) == nil && r.inPlace(place.place(u.Name)) == nil {
+				r.removeFiles(ctx, u.Name, &quadlet{Slot: place})
 			}
 			continue
 		}
@@ -297,34 +316,45 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 }
 
 // add compiles a Quadlet file and adds it to r.units. It returns the services.
-func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, containers *listing) ([]unit.Unit, error) {
-	b := unpack(u)
-	var err error
+func (r *Runner) add(ctx context.Context, u unit.Unit, s slot, states []unit.State, containers *listing) ([]unit.Unit, error) {
+	filled, err := s.fill(u)
+	if err != nil {
+		return nil, err
+	}
+	b := unpack(filled)
 	if b.account, err = accountOf(b.Bundle); err != nil {
 		return nil, err
 	}
 	if err := r.mountAdopted(&b.Parts[0]); err != nil {
 		return nil, err
 	}
-	dir := r.versionDir(u.Name, u.File.Hash()) + inputSuffix
-	q, services, err := r.compile(ctx, u, b, compileOptions{dir: dir, secrets: r.secrets[u.Name], images: r.imagesFor(u)})
+	dir := r.versionDir(filled.Name, cmp.Or(s.Version, u.File.Hash())) + inputSuffix
+	q, services, err := r.compile(ctx, filled, b, compileOptions{dir: dir, secrets: r.secrets[u.Name], images: r.imagesFor(u), slot: s})
 	if err != nil {
 		return nil, err
 	}
+	q.Hash = u.File.Hash()
 	q.source = u
 	q.describeStoreAccess(u, b.Bundle)
-	q.Private = privatePortsOf(u, b.Bundle)
+	q.Private = privatePortsOf(u, unpack(u).Bundle)
+	if s.Name != "" && !twin.IsStandIn(u.Name) {
+		front, err := r.addIdentity(u, q)
+		if err != nil {
+			return nil, err
+		}
+		services = append(services, front)
+	}
 	if b.user, err = userOfService(ctx, b, q.Images); err != nil {
 		return nil, err
 	}
-	if err := r.keepContainer(ctx, b.Bundle, q, services); err != nil {
+	if err := r.keepContainer(ctx, b.Bundle, q, services, r.secrets[u.Name]); err != nil {
 		return nil, err
 	}
 	users, old := r.users(), r.quadlet(u.Name)
 	for _, name := range q.services() {
 		for _, user := range users[name] {
 			switch other := r.quadlet(user); {
-			case user == u.Name || slices.Contains(other.Borrowed, name):
+			case user == u.Name || s.Name != "" && s.Name == other.Slot.Name || slices.Contains(other.Borrowed, name):
 			case slices.Contains(q.Borrowed, name):
 				services = slices.DeleteFunc(services, func(s unit.Unit) bool { return s.Name == name })
 			case q.owns(name) || other.owns(name):
@@ -342,7 +372,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	if err := r.install(u.Name, q, b, r.arrivalOf(ctx, u)); err != nil {
 		return nil, err
 	}
-	if err := r.saveRecord(u.Name, q); err != nil {
+	if err := errors.Join(r.noteSlot(u.Name, q), r.saveRecord(u.Name, q)); err != nil {
 		return nil, err
 	}
 	r.mu.Lock()
@@ -351,6 +381,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 		q.private = old.private // its container may still run
 	}
 	r.units[u.Name] = q
+	r.takeOver(u.Name, q)
 	return services, nil
 }
 

@@ -62,6 +62,9 @@ type quadlet struct {
 	WithoutCgroup []string `json:",omitempty"`
 	// Private is nil for a unit without a private address. Prepare adds it to an earlier record, under Runner.mu.
 	Private *privatePorts `json:",omitempty"`
+	Slot    slot          `json:",omitzero"`
+	// Identity is set for a unit in a slot. Redirect adds it to a stand-in, under Runner.mu.
+	Identity *identity `json:",omitempty"`
 
 	pinned    map[string]string // YAML files with these images, by name
 	source    unit.Unit         // zero until Load or Prepare; guarded by Runner.files
@@ -80,6 +83,9 @@ type quadlet struct {
 
 	private    privateRun // the last one; guarded by Runner.mu
 	privateErr error      // why the present run has no private address; guarded by Runner.mu
+
+	former      formerForward // guarded by Runner.mu
+	identityErr error         // of the last lendIdentities; guarded by Runner.mu
 }
 
 // recordFormat is the Format of new records. Open refuses Format 0.
@@ -106,6 +112,9 @@ func (q *quadlet) describe(b podman.Bundle) {
 		}
 	}
 }
+
+// version returns the hash that names the folder with the files of the unit.
+func (q *quadlet) version() unit.Hash { return cmp.Or(q.Slot.Version, q.Hash) }
 
 func (q *quadlet) services() []string { return slices.Concat(q.Containers, q.Shared) }
 
@@ -201,6 +210,7 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 		r.addAddress(&s, q, all[q.Main])
 		q.addPrivate(&s, all[q.Main])
 		q.warnAboutNetworks(&s)
+		q.warnAboutIdentity(&s)
 		ok = ok && (!q.unloading || q.owns(q.Main) || len(users[q.Main]) == 0)
 		for _, service := range q.services() {
 			delete(rest, service)
@@ -246,9 +256,13 @@ func (r *Runner) removeUnloaded(ctx context.Context, services []unit.State) {
 
 func (r *Runner) removeFiles(ctx context.Context, name string, q *quadlet) {
 	_ = os.Remove(r.recordFile(name)) // a file that remains has no effect
-	_ = os.RemoveAll(r.sourceDir(name))
-	_ = os.Remove(r.notesOf(name) + absentNote)
-	r.removeSecrets(ctx, name, q)
+	place := q.Slot.place(name)
+	_ = os.RemoveAll(r.sourceDir(place))
+	_ = os.Remove(r.notesOf(place) + absentNote)
+	r.removeSecrets(ctx, place, q)
+	if q.Identity != nil {
+		_ = r.lendIdentities(ctx) // its ports must go before another container has them; Forwards repeats this
+	}
 	r.removeHidden()
 	r.leaveNetworks(ctx, q)
 }

@@ -151,7 +151,7 @@ func (p programLines) isFromProgram(name string, e unit.JournalEntry) bool {
 		return e.PID != 0
 	case !n.IsQuadlet(), p.containers[e.Identifier]:
 		return true
-	case e.Identifier == n.Stem(), e.Identifier == unit.Name(twin.StandIn(name)).Stem(): // Podman names what it has started
+	case twin.Original(e.Identifier+".container") == n.Stem()+".container": // Podman names what it has started
 		return !containerID.MatchString(e.Message) && !p.containers[strings.TrimSuffix(e.Message, "-stand-in")]
 	}
 	return e.Identifier != "podman" && e.Identifier != "conmon" && !helperService.MatchString(e.Identifier)

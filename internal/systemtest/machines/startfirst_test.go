@@ -70,6 +70,7 @@ func TestADeployStartsTheNewVersionFirst(t *testing.T) {
 			s.wantPage(fmt.Sprint("200 version ", version))
 		}
 	}), 500*time.Millisecond)
+	transcript(t, m, "\n$ fleetctl logs news-web | grep -c 'application is loaded'\n^11$")
 	before := run(t, s.machines[home], started)
 	wantWait(s.during("a further name", func() {
 		transcript(t, m, "\n$ REV=10 MORE=www.example.com:8000 fleetctl apply news\n^  no restart, \n^Site: https://www.example.com$")

@@ -42,6 +42,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/data/copies"
 	"github.com/strakeproject/strake/schedule/internal/data/pool"
 	"github.com/strakeproject/strake/schedule/internal/data/transfer"
+	"github.com/strakeproject/strake/schedule/internal/machine/activity"
 	"github.com/strakeproject/strake/schedule/internal/machine/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/parts/agentparts"
 	"github.com/strakeproject/strake/schedule/internal/parts/backend"
@@ -260,6 +261,13 @@ func (f *Set) agentParts() agentparts.Config {
 		parts.Fencer = f.services
 		parts.Activity = hostinfo.Activity
 		parts.FreeMemory = hostinfo.FreeMemory
+	}
+	if f.podman != nil {
+		containers := friend.Of(f.podman)
+		parts.Slots = containers
+		parts.Activity = func(service string) (activity.Sample, error) {
+			return hostinfo.Activity(containers.RunningService(service))
+		}
 	}
 	return parts
 }

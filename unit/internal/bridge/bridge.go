@@ -217,6 +217,7 @@ func (b Book) used(except string) (prefixes []netip.Prefix, devices []string) {
 // Request asks for the addresses of a unit.
 type Request struct {
 	Unit, Container string
+	FormerName      string       // with which the container may have started
 	Fixed           []netip.Addr // from its file
 	Brief           bool         // see Lease
 }
@@ -250,7 +251,7 @@ func (n *Network) choose(s Subnet, r Request, earlier []netip.Addr) (netip.Addr,
 	}
 	isFree := func(addr netip.Addr) bool {
 		name, isRunning := n.running[addr]
-		if isRunning && name != r.Container {
+		if isRunning && name != r.Container && name != r.FormerName {
 			return false
 		}
 		return s.Prefix.Contains(addr) && addr != s.Gateway && n.holder(addr) == ""

@@ -24,6 +24,7 @@ type Podman struct {
 	ConfigDir string // has a file NAME.json for each network
 	CNIDir    string // has the networks of the older backend
 	NamesDir  string // has the running containers of each network, for aardvark-dns
+	LockFile  string // is locked while Podman changes NamesDir
 	// Pool is split into subnets with the prefix length Bits.
 	Pool netip.Prefix
 	Bits int
@@ -44,6 +45,7 @@ func ReadPodman(root string) Podman {
 		ConfigDir: filepath.Join(root, "etc/containers/networks"),
 		CNIDir:    filepath.Join(root, "etc/cni/net.d"),
 		NamesDir:  filepath.Join(root, "run/containers/networks/aardvark-dns"),
+		LockFile:  filepath.Join(root, "run/lock/netavark.lock"),
 		Pool:      netip.MustParsePrefix("10.89.0.0/16"),
 		Bits:      24,
 		Routes:    readRoutes(filepath.Join(root, "proc/net/route")),
@@ -238,25 +240,4 @@ func (p Podman) setRanges(name string, ranges map[netip.Prefix]Range) error {
 		return err
 	}
 	return update(p.File(name), text)
-}
-
-// running returns the names of the running containers by address. After a line with the gateways, the file of a
-// network has lines with an ID, IPv4 addresses, IPv6 addresses and names. An empty list leaves two spaces.
-func (p Podman) running(network string) map[netip.Addr]string {
-	all := map[netip.Addr]string{}
-	for _, name := range []string{network, network + "%int"} { // the second is for an internal network
-		text, _ := os.ReadFile(filepath.Join(p.NamesDir, name)) // it is missing while no container runs
-		for line := range strings.Lines(string(text)) {
-			fields := strings.Split(strings.TrimSpace(line), " ")
-			if len(fields) < 4 {
-				continue
-			}
-			for text := range strings.SplitSeq(fields[1]+","+fields[2], ",") {
-				if addr, err := netip.ParseAddr(text); err == nil {
-					all[addr], _, _ = strings.Cut(fields[3], ",") // aliases follow the name of the container
-				}
-			}
-		}
-	}
-	return all
 }

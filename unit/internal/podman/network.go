@@ -101,6 +101,9 @@ func (p Part) Names(a Attachment) (names, exposed []string) {
 	return names, valid(own)
 }
 
+// ContainerName returns the name with which Podman creates a container.
+func (p Part) ContainerName() string { return p.Expand(p.name()) }
+
 // name returns the name of a container or pod, with its specifiers.
 func (p Part) name() string {
 	for _, name := range slices.Backward(p.All(Section(p.Name)+"Name", "--name")) {

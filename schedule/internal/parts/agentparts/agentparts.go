@@ -51,6 +51,11 @@ type Config struct {
 	// Otherwise it waits until ctx ends. A Compose service that is not served also waits for it before a planned stop,
 	// for at most 5 seconds. The routes are those of the running copy. Default: each served unit waits for that long.
 	AwaitLastInstance func(ctx context.Context, name string, routes []unit.Route) error
+	// AwaitWithdrawal is like AwaitLastInstance, for a unit whose clients have another instance. It returns nil when no
+	// machine leads new clients to the unit, and no client of DNS may still have one of the addresses.
+	AwaitWithdrawal func(ctx context.Context, name string, addresses []netip.Addr) error
+	// Slots lets a unit continue the run of its stand-in. Default: the unit starts its new file once more.
+	Slots Slots
 	// Barrier returns why a unit must not run on this machine, or "". Such a unit stays loaded, and its state has the
 	// reason. It must not wait. The agent asks after each change of its units, and every few seconds while it holds
 	// one. Default: all units may run.
@@ -68,6 +73,15 @@ type Config struct {
 
 // AloneAfter is the time for which a starting agent waits for the store before it uses Config.StateFile.
 const AloneAfter = 10 * time.Second
+
+// Slots is a part of the Runner. Both methods get the file that the stand-in of the unit runs. If an error is
+// [errors.ErrUnsupported], nothing has changed.
+type Slots interface {
+	// Redirect leads the published ports and the aliases of a unit to its stand-in. It comes before the Unload.
+	Redirect(ctx context.Context, u unit.Unit) error
+	// Adopt replaces the Load and the Start that follow. Afterwards the stand-in is no longer loaded.
+	Adopt(ctx context.Context, u unit.Unit) error
+}
 
 // Copier brings the volumes of a move to this machine. Package parts has one.
 type Copier interface {

@@ -1,11 +1,11 @@
-// Package standin has the rules for the second container that serves while the only instance of a site is replaced on its
-// own machine. It does no I/O.
+// Package standin has the rules for the new version of a site's only instance, while it runs beside the old one on the
+// same machine. It does no I/O.
 //
-//	the unit      old file ──────────────────┤ withdrawn ├─ stop, start ─┤ new file, on trial ───▶
-//	its stand-in        ├─ new file, on trial ─┤ gets the requests ──────────────────────────┤ withdrawn
+//	the unit      old file ──────────────────┤ withdrawn, drains, stops ├──── new file ───▶
+//	its stand-in        ├─ new file, on trial ─┤ gets the requests ─────┘ the same run
 //
-// The unit keeps its name, its addresses and its ports, so nothing else has to follow an update. A stand-in is the second run
-// of a move whose target is its source, see stored.SecondRun. It is no unit of the store: each reader derives it with [Of].
+// A stand-in is the second run of a move whose target is its source, see stored.SecondRun. It is no unit of the store: each
+// reader derives it with [Of]. When the old run has ended, the machine makes the run of the stand-in that of the unit.
 package standin
 
 import (
@@ -75,18 +75,13 @@ func With(units []record.Unit) []record.Unit {
 func derive(next record.Unit) (record.Unit, error) {
 	name := twin.StandIn(next.Name)
 	settings := []unit.Option{
-		{Section: "Container", Name: "ContainerName", Value: containerOf(next) + "-stand-in"},
+		{Section: "Container", Name: "ContainerName", Value: twin.StandInContainer(containerOf(next))},
 		{Section: "X-Fleet", Name: "Heal", Value: "no"},
 	}
 	for _, r := range next.Options.Routes {
 		settings = append(settings, routeOption(r, PortInContainer(next, r)))
 	}
-	withoutRoutes := func(options []unit.Option) []unit.Option {
-		return slices.DeleteFunc(options, func(o unit.Option) bool {
-			return o.Section == "X-Fleet" && slices.Contains([]string{"Host", "Expose", "Ports"}, o.Name)
-		})
-	}
-	f, err := twin.File(unit.Unit{Name: next.Name, File: next.File}, unit.Name(name).Stem(), withoutRoutes, settings)
+	f, err := twin.File(unit.Unit{Name: next.Name, File: next.File}, unit.Name(name).Stem(), twin.WithoutRoutes, settings)
 	if err = cmp.Or(err, unit.CheckNewName(name)); err != nil {
 		return record.Unit{}, err
 	}
@@ -137,6 +132,7 @@ func routeOption(r unit.Route, target uint16) unit.Option {
 var (
 	nameSpecifier = regexp.MustCompile(`%[iInN]`)
 	identityFlag  = regexp.MustCompile(`(?m)^PodmanArgs=(.*[\s"'])?(-p|--publish|--name|--ip6?|--mac-address|--network-alias|--net|--network)[\s=]`)
+	variablePort  = regexp.MustCompile(`(?m)^PublishPort=.*(\$|/sctp)`)
 	fixedAddress  = regexp.MustCompile(`(?m)^(IP6?=.|Network=.*[:,](ip6?|mac)=)`)
 )
 
@@ -160,6 +156,8 @@ func Check(old, next record.Unit) error {
 		return errors.New("its file uses the name of the unit")
 	case !slices.Equal(written(old), written(next)), old.Options.AutoPool != next.Options.AutoPool, old.Options.Copies != next.Options.Copies:
 		return errors.New("its volumes change")
+	case slices.ContainsFunc(next.Profile.Ports, isUnmovable), variablePort.MatchString(text):
+		return errors.New("it publishes a port of UDP, or one without a fixed number")
 	case !maps.Equal(networksOf(old), networksOf(next)):
 		return errors.New("its networks change")
 	}
@@ -175,6 +173,11 @@ func Check(old, next record.Unit) error {
 		return errors.New("its HealthCheck= would ask the old version")
 	}
 	return nil
+}
+
+// isUnmovable reports whether a published port cannot pass to a container that runs.
+func isUnmovable(p unit.ContainerPort) bool {
+	return p.Published.IsValid() && (p.Port.UDP || p.Published.Port() == 0)
 }
 
 // textOf returns the settings of a container with those of its drop-ins.

@@ -46,6 +46,15 @@ type Unit struct {
 	Tied bool
 	// Confirms is true if its machine publishes Run.Steady.
 	Confirms bool
+	// HasPassed is true if the present run has passed a trial, as the second run of a move. It needs no further grace.
+	HasPassed bool
+}
+
+func (u Unit) grace() time.Duration {
+	if u.HasPassed {
+		return 0
+	}
+	return Grace(u.Unit)
 }
 
 // Failure is a unit that has failed its trial. Its Verdict says why.
@@ -88,7 +97,7 @@ func (s *Set) Observe(now time.Time, units []Unit, wake func(time.Time)) (passed
 
 // observe takes the steps for one unit.
 func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (passed bool, _ *Failure) {
-	v, grace := u.Verdict, Grace(u.Unit)
+	v := u.Verdict
 	hasOldFile := v.Kind == record.Starting && !u.State.State.Hash.IsZero() && u.State.State.Hash != u.Hash
 	isCopying := slices.ContainsFunc(all, func(o Unit) bool { return o.Verdict.Cause == record.CauseCopy })
 	if u.State.Run.Serving == stored.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
@@ -98,9 +107,10 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 	}
 	m := s.members[u.Name]
 	if m == nil || m.first.Machine != v.Machine {
-		m = &member{Trial: Trial{Grace: grace}, begin: now, first: v}
+		m = &member{begin: now, first: v}
 		s.members[u.Name] = m
 	}
+	m.Grace = u.grace()
 	m.interrupted = m.interrupted || !v.OK || !v.Since.Equal(m.first.Since)
 	begin, follows := m.begin, all[0].Changed && !u.Changed
 	if follows && (s.passed.IsZero() || s.passed.After(begin)) {
@@ -116,7 +126,7 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 	}
 	wake(m.Next())
 	if follows && !m.interrupted {
-		end := m.begin.Add(Grace(all[0].Unit))
+		end := m.begin.Add(all[0].grace())
 		wake(end)
 		return passed || !now.Before(end), nil
 	}
@@ -124,12 +134,13 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 		return false, &Failure{Unit: u}
 	}
 	if Works(v) { // an agent publishes Run.Steady only for the units of a rollout or a move
-		isOpen := u.Confirms && (u.Changed || u.Move != nil) && v.Kind == record.Working && !u.State.Run.Steady
+		isSteady := u.State.Run.Steady || u.HasPassed
+		isOpen := u.Confirms && (u.Changed || u.Move != nil) && v.Kind == record.Working && !isSteady
 		return passed && !isOpen, nil
 	}
 	limit := u.StartLimit()
 	if v.Machine == "" {
-		limit = grace
+		limit = Grace(u.Unit)
 	}
 	if m.isOverdue && m.arrived.IsZero() && !isOnItsWay(u) { // the verdict on its start takes another moment
 		m.arrived = now

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/internal/host/atomicfile"
 	"github.com/strakeproject/strake/internal/net/netns"
 	"github.com/strakeproject/strake/internal/net/privatenet"
@@ -35,11 +36,10 @@ type Config struct {
 }
 
 const (
-	// interval is the time after which Run repairs the rules, and finds a container of which no state has told.
-	interval = 2 * time.Second
-	// After each change of a unit on this machine, Run looks for its container after each youngInterval of its youth.
-	youth         = 30 * time.Second
-	youngInterval = 250 * time.Millisecond
+	// After a change of a unit or an interface of this machine, Run looks for new containers. Each pause is a quarter of the
+	// time since that change, within these limits.
+	minPause = 250 * time.Millisecond
+	maxPause = 15 * time.Second
 	// settleTime joins the changes of a rollout.
 	settleTime = 50 * time.Millisecond
 )
@@ -56,6 +56,11 @@ type news struct {
 //	                          ▼      │
 //	                        File     └── addresses of the containers
 func Run(ctx context.Context, cfg Config) error {
+	keeper, err := privatenet.NewKeeper(privatenet.ApplyAdmission)
+	if err != nil {
+		return err
+	}
+	defer keeper.Close()
 	p, isKnown := readPolicy(cfg.File)
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
@@ -67,21 +72,14 @@ func Run(ctx context.Context, cfg Config) error {
 
 	var census netns.Census
 	clients := clientAddresses{}
-	youngUntil := time.Now().Add(youth)
-	var applied privatenet.Admission
-	var repairAt time.Time
-	for {
+	for changed := time.Now(); ; {
 		if len(p.Servers) > 0 {
 			clients.update(census.Containers(time.Now()), p)
 		}
-		next := p.admission(clients)
-		isDue := !time.Now().Before(repairAt) || !reflect.DeepEqual(next, applied)
-		if isKnown && isDue {
-			if err := privatenet.ApplyAdmission(next); err != nil {
+		if isKnown {
+			if err := keeper.Keep(p.admission(clients)); err != nil {
 				return err
 			}
-			applied = next
-			repairAt = time.Now().Add(wait.UntilBeat(interval))
 		}
 		if isKnown && !reflect.DeepEqual(p, saved) {
 			if err := p.save(cfg.File); err != nil {
@@ -92,22 +90,24 @@ func Run(ctx context.Context, cfg Config) error {
 		cfg.Works()
 
 		var again <-chan time.Time
-		switch {
-		case len(p.Servers) == 0: // no rule needs a repair
-		case time.Now().Before(youngUntil):
-			again = time.After(youngInterval)
-		default:
-			again = wait.Beat(interval)
+		var inKernel <-chan struct{}
+		if len(p.Servers) > 0 { // else no rule needs a repair
+			again = time.After(min(max(time.Since(changed)/4, minPause), maxPause))
+			inKernel = keeper.Changed()
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-again:
+		case <-inKernel:
+			keeper.Doubt()
+			changed = time.Now()
+			_ = wait.Sleep(ctx, settleTime) // the start of a container makes dozens of changes
 		case n := <-updates:
 			p = n.policy
 			isKnown = true
 			if n.isLocal {
-				youngUntil = time.Now().Add(youth)
+				changed = time.Now()
 			}
 		}
 	}
@@ -156,7 +156,7 @@ func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
 func (p policy) admission(clients clientAddresses) (a privatenet.Admission) {
 	groups := map[string]privatenet.Group{}
 	for _, service := range slices.Sorted(maps.Keys(clients)) {
-		for _, circle := range p.Clients[service] {
+		for _, circle := range p.Clients[twin.Original(service)] {
 			groups[circle] = privatenet.Group{Clients: slices.Concat(groups[circle].Clients, clients[service])}
 		}
 	}

@@ -61,9 +61,6 @@ func newPolicy(self string, units []record.Unit, states func(unit string) []reco
 		}
 		if isOn(self) && unit.Name(u.Name).RunsProcesses() && !unit.Name(u.Name).IsTemplate() {
 			p.addClient(u, own)
-			if mayHaveStandIn {
-				p.Clients[unit.Name(twin.StandIn(u.Name)).Stem()+".service"] = own
-			}
 		}
 		for _, s := range fixed[u.Name] {
 			if isOn(s.Machine) && !inUse[s.Addr] && !admitsAll(u.Options) {
@@ -164,7 +161,7 @@ func (c clientAddresses) update(running map[string][]netip.Addr, p policy) {
 		}
 	}
 	maps.DeleteFunc(c, func(service string, addresses []netip.Addr) bool {
-		return p.Clients[service] == nil || slices.ContainsFunc(addresses, func(addr netip.Addr) bool { return inUse[addr] })
+		return p.Clients[twin.Original(service)] == nil || slices.ContainsFunc(addresses, func(addr netip.Addr) bool { return inUse[addr] })
 	})
 	maps.Copy(c, running)
 }

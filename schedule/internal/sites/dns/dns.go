@@ -62,6 +62,8 @@ type Config struct {
 	Fallback *Fallback
 	// Resolver lets some containers look up all names. Default: none.
 	Resolver *Resolver
+	// Answers gets the addresses that the server gives out. Default: none.
+	Answers *Answers
 }
 
 func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry)(c.Registry) }
@@ -71,8 +73,8 @@ func (c *Config) records() *recordstore.Registry { return (*recordstore.Registry
 func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener) error {
 	defer udp.Close()
 	defer tcp.Close()
-	z := &zone{origin: dns.CanonicalName(cmp.Or(cfg.Domain, DefaultDomain)), resolver: cfg.Resolver}
-	z.outside = &zone{origin: z.origin}
+	z := &zone{origin: dns.CanonicalName(cmp.Or(cfg.Domain, DefaultDomain)), resolver: cfg.Resolver, answers: cfg.Answers}
+	z.outside = &zone{origin: z.origin, answers: cfg.Answers}
 	if _, ok := dns.IsDomainName(z.origin); !ok {
 		return fmt.Errorf("%q is not a domain name", cfg.Domain)
 	}
@@ -107,7 +109,8 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 type zone struct {
 	origin   string
 	resolver *Resolver
-	outside  *zone // the same names without private addresses; nil in that zone
+	answers  *Answers // may be nil
+	outside  *zone    // the same names without private addresses; nil in that zone
 
 	mu      sync.Mutex
 	records map[string][]dns.RR // by name in lower case; nil if outdated; guarded by mu
@@ -197,6 +200,12 @@ func (z *zone) answer(reply *dns.Msg, q dns.Question) {
 	if len(reply.Answer) == 0 {
 		reply.Ns = slices.Clone(z.records[z.origin])
 		return
+	}
+	z.answers.note(reply.Answer)
+	for _, r := range reply.Answer {
+		if service, isService := r.(*dns.SRV); isService {
+			z.answers.note(z.records[strings.ToLower(service.Target)])
+		}
 	}
 	// Most clients use the first address. Query IDs are random, so this spreads the load.
 	first := int(reply.Id) % len(reply.Answer)

@@ -24,6 +24,7 @@ type cluster struct {
 	*testing.T
 	reg     *recordstore.Registry
 	address map[string]string // by network
+	answers dns.Answers
 }
 
 func newCluster(t *testing.T) *cluster { return newClusterFor(t, nil) }
@@ -38,7 +39,7 @@ func newClusterFor(t *testing.T, resolver *dns.Resolver) *cluster {
 	c.address = map[string]string{"udp": udp.LocalAddr().String(), "tcp": tcp.Addr().String()}
 	ended := make(chan error)
 	go func() {
-		ended <- dns.Serve(t.Context(), dns.Config{Registry: (*registry.Registry)(c.reg), Domain: "x", Resolver: resolver}, udp, tcp)
+		ended <- dns.Serve(t.Context(), dns.Config{Registry: (*registry.Registry)(c.reg), Domain: "x", Resolver: resolver, Answers: &c.answers}, udp, tcp)
 	}()
 	t.Cleanup(func() { c.ok(<-ended); store.Close() })
 	return c
@@ -152,5 +153,19 @@ func TestALongAnswerNeedsTCPAndVariesItsOrder(t *testing.T) {
 	}
 	if len(first) == 1 {
 		t.Errorf("all answers begin with %v", first)
+	}
+}
+
+func TestTheServerKnowsWhichAddressesItsClientsHave(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	for i, name := range []string{"web", "db", "idle"} {
+		c.join(name, fmt.Sprint("10.0.0.", i+1))
+		c.run(name+".service", name, "Ports=80", "active", "")
+	}
+	c.await("A", "web.x", "10.0.0.1")
+	c.await("SRV", "db.x", "0 1 80 db.db.x.")
+	if got := fmt.Sprint(c.answers.Cached()); got != "[10.0.0.1 10.0.0.2]" {
+		t.Errorf("got %s, want the addresses of web and db", got)
 	}
 }

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/strakeproject/strake/internal/friend"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/recordstore"
@@ -68,21 +66,11 @@ func (r *Router) AwaitLastInstance(ctx context.Context, name string, routes []un
 	if len(sites()) == 0 {
 		return nil
 	}
-	var proxies errgroup.Group
-	for _, m := range r.current().Machines {
-		if !m.Gone {
-			proxies.Go(func() error { return awaitQuickly(ctx, func() bool { return r.isQuiet(ctx, m.ID, sites()) }) })
-		}
-	}
-	return proxies.Wait()
+	return r.awaitReports(ctx, func(report *Report) bool { return report.isQuiet(sites()) })
 }
 
 // isQuiet reports whether the proxy of a machine holds the sites, and has no open request for them.
-func (r *Router) isQuiet(ctx context.Context, machine string, sites []unit.Frontend) bool {
-	report, err := r.cfg.ReportOf(ctx, r.cfg.Machine(machine))
-	if err != nil || report == nil {
-		return err == nil
-	}
+func (report *Report) isQuiet(sites []unit.Frontend) bool {
 	return !slices.ContainsFunc(sites, func(s unit.Frontend) bool {
 		open, isHeld := report.HeldSites[s.String()]
 		return !isHeld || open > 0

@@ -49,8 +49,9 @@ type https struct {
 	holds  traffic.Holds // owned by the caller of updateHolds and set
 	probes holdProbes    // owned by the caller of updateHolds
 
-	settings      atomic.Pointer[Settings] // of the proxy's routes; nil before the first ones
-	lacksSettings atomic.Bool              // SettingsSecret should exist, and is not usable
+	served        atomic.Pointer[httpsState] // of the proxy's routes; nil before the first ones
+	settings      atomic.Pointer[Settings]   // of the proxy's routes; nil before the first ones
+	lacksSettings atomic.Bool                // SettingsSecret should exist, and is not usable
 }
 
 // httpsState is immutable.
@@ -61,6 +62,7 @@ type httpsState struct {
 	sites          []ingress.Site // without certificates
 	heldSince      map[unit.Frontend]time.Time
 	sitesBefore    map[string][]unit.Frontend // the sites that depend on a unit
+	standbys       []traffic.Copy             // of the table with these sites
 	realPorts      []uint16
 	privateAddress netip.Addr // see ingress.Routes
 }
@@ -99,6 +101,7 @@ func (h *https) stateOf(t traffic.Table, cache *recordstore.Cache) *httpsState {
 		inFile:      *inFile,
 		needsSecret: !hasOldFile(u),
 		mayIssue:    isFirst && !isDrill,
+		standbys:    t.Standbys(),
 		heldSince:   map[unit.Frontend]time.Time{},
 		sitesBefore: map[string][]unit.Frontend{},
 	}
@@ -175,6 +178,7 @@ func (h *https) serve(ctx context.Context) {
 		if loaded := keys.loaded.Load(); loaded != nil { // until then, HAProxy keeps what it has
 			settings := cmp.Or(loaded.settings, &Settings{ACME: state.inFile})
 			h.proxy.Set(h.routes(state, loaded, settings))
+			h.served.Store(state)
 			h.settings.Store(settings)
 			h.lacksSettings.Store(state.needsSecret && loaded.settings == nil)
 			orders.update(ctx, state, settings.ACME)

@@ -22,7 +22,7 @@ type privateAddresses struct {
 	mu     sync.Mutex
 	byUnit map[string][]netip.Addr // nil until the first update; guarded by mu
 
-	loopback []uint16 // the last privatenet.Private.Loopback; owned by Forward
+	loopback []uint16 // the last privatenet.Private.Loopback; owned by Private
 }
 
 // update reads the states of the units that have changed.
@@ -51,6 +51,7 @@ func (p *privateAddresses) all() (all []netip.Addr) {
 	for _, addresses := range p.byUnit {
 		all = append(all, addresses...)
 	}
+	slices.SortFunc(all, netip.Addr.Compare)
 	return all
 }
 
@@ -71,9 +72,9 @@ func (r *Router) connectionsOf(ctx context.Context, b record.Backend) (int, erro
 	return r.Connections(ctx, b.Addr.Port())
 }
 
-// Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
-// and the address of its tunnel. Only one goroutine may call it.
-func (r *Router) Forward(ctx context.Context, own []podmanhost.Forward, active []record.Unit, tunnel netip.Addr) error {
+// Private returns the private addresses of the cluster, given those of this machine, its active units, and the
+// address of its tunnel. Only one goroutine may call it.
+func (r *Router) Private(ctx context.Context, own []podmanhost.Forward, active []record.Unit, tunnel netip.Addr) (privatenet.Private, error) {
 	p := privatenet.Private{Others: r.private.all(), Tunnel: tunnel}
 	for _, f := range own {
 		p.Forwards = append(p.Forwards, privatenet.Forward(f))
@@ -82,12 +83,12 @@ func (r *Router) Forward(ctx context.Context, own []podmanhost.Forward, active [
 		// A unit that is about to stop is no longer active, but still gets requests.
 		loopback, err := onlyOnLoopback(ctx, append(webPorts(active), r.private.loopback...))
 		if err != nil {
-			return err
+			return p, err
 		}
 		r.private.loopback = loopback
 		p.Loopback = loopback
 	}
-	return privatenet.ApplyPrivate(p)
+	return p, nil
 }
 
 // webPorts returns the ports of the machine that are targets of Host=.

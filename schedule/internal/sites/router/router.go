@@ -58,6 +58,8 @@ type Config struct {
 	ReportOf func(context.Context, trust.Machine) (*Report, error)
 	// Withdraw takes the units of this machine out of the traffic, or puts them back.
 	Withdraw func(on bool)
+	// Resolved returns Report.Resolved.
+	Resolved func() []netip.Addr
 	Logger   *slog.Logger
 }
 
@@ -85,6 +87,8 @@ type Router struct {
 	leaving atomic.Bool                   // the host shuts down
 	blocked atomic.Bool                   // the firewall closes a real port
 	applied atomic.Pointer[error]         // result of the last apply
+
+	balanced atomic.Pointer[traffic.Table] // the last table that the balancer has got; may be nil
 
 	sitesChanged chan struct{} // capacity 1; has an element if siteTargets may have changed
 }
@@ -266,7 +270,11 @@ func (r *Router) apply(t traffic.Table) error {
 		}
 		ports = append(ports, p)
 	}
-	return r.balancer.Set(ports)
+	if err := r.balancer.Set(ports); err != nil {
+		return err
+	}
+	r.balanced.Store(&t)
+	return nil
 }
 
 // Connections is agentparts.Config.Connections.
@@ -297,6 +305,10 @@ type Report struct {
 	// value is the number of requests that the old instance still works on. A site is left out after a minute,
 	// because its requests then begin to fail.
 	HeldSites map[string]int `json:",omitempty"`
+	// Unused has the copies that could take connections, and get no new ones from this machine.
+	Unused []traffic.Copy `json:",omitempty"`
+	// Resolved has the addresses that clients of the machine's DNS server may have in their caches. It is empty without Unused.
+	Resolved []netip.Addr `json:",omitempty"`
 }
 
 // Report returns what this machine serves, and what it fails to serve.
@@ -324,6 +336,9 @@ func (r *Router) Report() *Report {
 	}
 	r.https.report(t, r.current())
 	t.Fit = r.isFit()
+	if t.Unused = r.unused(); t.Unused != nil {
+		t.Resolved = r.cfg.Resolved()
+	}
 	return t
 }
 

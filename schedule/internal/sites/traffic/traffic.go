@@ -139,6 +139,24 @@ func (t Table) IsOnlyBackend(name, machine string, routes []unit.Route) bool {
 	return true
 }
 
+// Copy is the run of a unit on a machine.
+type Copy struct{ Unit, Machine string }
+
+// Standbys returns the copies that get no new connection through any of their frontends.
+func (t Table) Standbys() (all []Copy) {
+	isUsed := map[Copy]bool{}
+	for _, s := range t.Services {
+		for _, b := range s.Backends {
+			c := Copy{b.Unit, b.Machine}
+			isUsed[c] = isUsed[c] || !b.Standby
+			if b.Standby && !slices.Contains(all, c) {
+				all = append(all, c)
+			}
+		}
+	}
+	return slices.DeleteFunc(all, func(c Copy) bool { return isUsed[c] })
+}
+
 // StillServed leaves out the sites that the next file of their unit has given up. No proxy holds their requests. If
 // that leaves none, it returns all.
 func (t Table) StillServed(routes []unit.Route) []unit.Route {

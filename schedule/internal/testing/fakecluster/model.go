@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/container/twin"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/internal/testing/containertest"
 	"github.com/strakeproject/strake/unit"
@@ -68,6 +69,7 @@ type ModelUnit struct {
 	unloading bool
 	Frozen    bool
 	Machine   *Model
+	Former    netip.Addr // its private address as a stand-in
 	image     string
 }
 
@@ -161,12 +163,39 @@ func (m *Model) Load(ctx context.Context, units ...unit.Unit) (err error) {
 			continue
 		}
 		if loaded.Get("Private") != nil {
-			loaded.Private = netip.AddrFrom4([4]byte{10, m.ID[1], 0, byte(len(u.Name))})
+			loaded.Private = m.privateAddress(u.Name)
 		}
 		m.Units[u.Name] = loaded
 		m.Set(loaded, "inactive", "dead", "success")
 	}
 	return err
+}
+
+func (m *Model) privateAddress(name string) netip.Addr {
+	return netip.AddrFrom4([4]byte{10, m.ID[1], 0, byte(len(name))})
+}
+
+func (m *Model) Redirect(context.Context, unit.Unit) error { return nil }
+
+func (m *Model) Adopt(ctx context.Context, u unit.Unit) error {
+	m.awaitResume(m.ID)
+	m.Mu.Lock()
+	defer m.Mu.Unlock()
+	name := twin.StandIn(u.Name)
+	run := m.Units[name]
+	if run == nil {
+		return errors.ErrUnsupported
+	}
+	if old := m.Units[u.Name]; old != nil {
+		m.Errorf("%s takes over from its stand-in, but is still %s", u.Name, old.Active)
+	}
+	run.Former = run.Private
+	run.Name, run.Hash, run.File, run.Private = u.Name, u.File.Hash(), u.File, m.privateAddress(u.Name)
+	m.Units[u.Name] = run
+	delete(m.Units, name)
+	delete(m.pins, name)
+	defer m.Notify()
+	return errors.Join(m.memory.Unload(ctx, name), m.memory.Load(ctx, u))
 }
 
 func (m *Model) Unload(_ context.Context, names ...string) error {

@@ -211,6 +211,7 @@ func (w *World) StartDaemon(id string, withEngine bool) {
 	machine := record.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	cfg := agent.Config{Registry: (*registry.Registry)(reg), Runner: w.Machines[id], Machine: machine, TTL: TTL, Heal: w.Heals, Logger: log}
 	cfg.Host.Conditions = w.Machines[id].conditions
+	cfg.Host.Slots = w.Machines[id]
 	if w.Configure != nil {
 		w.Configure(&cfg)
 	}

@@ -330,7 +330,7 @@ func (s *simulation) request(from string, addr netip.AddrPort) (status int, on s
 	}
 	units := s.Machines[on].Units
 	for _, web := range []*fakecluster.ModelUnit{units[fakecluster.WebUnit], units[fakecluster.WebStandIn]} {
-		if web != nil && web.IsActive() && (web.Private == addr.Addr() || octets[0] == 192 && web.Name == fakecluster.WebUnit) {
+		if web != nil && web.IsActive() && (web.Private == addr.Addr() || web.Former == addr.Addr() || octets[0] == 192 && web.Name == fakecluster.WebUnit) {
 			return s.answerOf(web), on, nil
 		}
 	}
