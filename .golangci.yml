@@ -128,6 +128,7 @@ linters:
             - $gostd
             - github.com/strakeproject/strake/internal/friend$
             - github.com/strakeproject/strake/internal/level$
+            - github.com/strakeproject/strake/internal/text/lazy$
             - github.com/strakeproject/strake/internal/text/usertext$
             - github.com/strakeproject/strake/internal/wait$
             - github.com/strakeproject/strake/kv

@@ -3,9 +3,10 @@ package unit
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 const (
@@ -19,8 +20,8 @@ const (
 )
 
 var (
-	hostName    = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
-	pathSegment = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
+	hostName    = lazy.Regexp(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+	pathSegment = lazy.Regexp(`^[A-Za-z0-9._-]+$`)
 
 	errHostSyntax = fmt.Errorf("is not NAME[:TARGET], such as shop.example.com, *.example.com or shop.example.com/api:8080: "+
 		"a name has up to %d ASCII letters, digits, hyphens and dots", maxHost)
@@ -116,7 +117,7 @@ func parseHostName(text string) (string, error) {
 	isASCII := !strings.ContainsFunc(text, func(c rune) bool { return c > 127 }) // some other letters have a lower case in ASCII
 	domain, isWildcard := strings.CutPrefix(name, "*.")
 	switch {
-	case !isASCII, !hostName.MatchString(domain), len(name) > maxHost:
+	case !isASCII, !hostName().MatchString(domain), len(name) > maxHost:
 		return "", errHostSyntax
 	case isWildcard && !strings.Contains(domain, "."): // no client accepts a certificate for it
 		return "", errHostSyntax
@@ -132,7 +133,7 @@ func parseHostPath(text string) (string, error) {
 	text = strings.TrimSuffix(text, "/")
 	for segment := range strings.SplitSeq(text, "/") {
 		isDots := segment == "." || segment == ".."
-		if isDots || !pathSegment.MatchString(segment) {
+		if isDots || !pathSegment().MatchString(segment) {
 			return "", errors.New("has an invalid path: use ASCII letters, digits and ._- between single slashes, as in /api/v1, which includes all paths below it")
 		}
 	}

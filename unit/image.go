@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Image identifies the content that the name of an image has stood for. There are three kinds:
@@ -72,12 +73,12 @@ func (i Image) Tag() string {
 }
 
 var (
-	architecturePattern = regexp.MustCompile(`^[a-z0-9_]{1,20}$`)
-	idPattern           = regexp.MustCompile(`^[0-9a-f]{64}$`)
+	architecturePattern = lazy.Regexp(`^[a-z0-9_]{1,20}$`)
+	idPattern           = lazy.Regexp(`^[0-9a-f]{64}$`)
 )
 
 // IsArchitecture reports whether a text can be a key of Image.IDs.
-func IsArchitecture(text string) bool { return architecturePattern.MatchString(text) }
+func IsArchitecture(text string) bool { return architecturePattern().MatchString(text) }
 
 // Images has the images of a unit by their names in its files.
 type Images map[string]Image
@@ -119,7 +120,7 @@ func parseOwn(line string) (name string, image Image) {
 	name, pairs, _ := strings.Cut(line, " ")
 	for pair := range strings.FieldsSeq(pairs) {
 		architecture, id, _ := strings.Cut(pair, "=")
-		if !IsArchitecture(architecture) || !idPattern.MatchString(id) {
+		if !IsArchitecture(architecture) || !idPattern().MatchString(id) {
 			return name, Image{}
 		}
 		if image.IDs == nil {

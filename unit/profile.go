@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"io/fs"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -194,7 +195,7 @@ func (p *Profile) addSupplies(b podman.Bundle) {
 }
 
 // podmanExec matches the container in a command such as "podman exec -u postgres db pg_dump".
-var podmanExec = regexp.MustCompile(`podman\s+(?:container\s+)?exec(?:\s+(?:-[a-z]*[euw]|--env|--env-file|--user|--workdir)\s+\S+|\s+-\S+)*\s+"?([\w.-]+)`)
+var podmanExec = lazy.Regexp(`podman\s+(?:container\s+)?exec(?:\s+(?:-[a-z]*[euw]|--env|--env-file|--user|--workdir)\s+\S+|\s+-\S+)*\s+"?([\w.-]+)`)
 
 func (p *Profile) addDependencies(part podman.Part) {
 	names := func(section, key string) []string {
@@ -214,7 +215,7 @@ func (p *Profile) addDependencies(part podman.Part) {
 	need("RequiredBy", names("Install", "RequiredBy")...)
 	for _, key := range []string{"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost"} {
 		for _, line := range part.Values("Service", key) {
-			for _, m := range podmanExec.FindAllStringSubmatch(part.Expand(line), -1) {
+			for _, m := range podmanExec().FindAllStringSubmatch(part.Expand(line), -1) {
 				p.Needs = appendNew(p.Needs, Link{key, "podman exec " + m[1], "container:" + m[1]})
 			}
 		}

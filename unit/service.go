@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Route is a way on which clients reach a unit: a value of Expose= or of Host=.
@@ -180,7 +181,7 @@ func (r *optionReader) atMostOnce(o *Options) {
 	}
 }
 
-var containerCommand = regexp.MustCompile(`\b(docker|podman)([ -]compose\b|\s+(container\s+)?(run|start)\b)`)
+var containerCommand = lazy.Regexp(`\b(docker|podman)([ -]compose\b|\s+(container\s+)?(run|start)\b)`)
 
 // escapesKill returns why processes of the unit may be outside of its control group, or outlive it.
 func (r *optionReader) escapesKill() string {
@@ -191,7 +192,7 @@ func (r *optionReader) escapesKill() string {
 			return "Podman runs its containers outside of the unit"
 		case mode == "none" || mode == "process":
 			return "it has KillMode=" + mode
-		case containerCommand.MatchString(command) && !strings.Contains(command, "--cgroups=split"):
+		case containerCommand().MatchString(command) && !strings.Contains(command, "--cgroups=split"):
 			return "its container runs outside of the unit; use a .container file"
 		case part.HasContainers() && cmp.Or(part.Get("CgroupsMode"), "split") != "split":
 			return "it has CgroupsMode=" + part.Get("CgroupsMode")

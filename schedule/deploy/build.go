@@ -9,9 +9,10 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/container/buildcontext"
@@ -520,10 +521,10 @@ func (w *lineWriter) Write(p []byte) (int, error) {
 }
 
 // terminalStyle matches the sequences for colours and the cursor, which many build tools write.
-var terminalStyle = regexp.MustCompile(`\x1b\[[0-9;?]*[A-Za-z]`)
+var terminalStyle = lazy.Regexp(`\x1b\[[0-9;?]*[A-Za-z]`)
 
 func (w *lineWriter) flush() {
-	if line := terminalStyle.ReplaceAll(w.line, nil); len(line) > 0 {
+	if line := terminalStyle().ReplaceAll(w.line, nil); len(line) > 0 {
 		w.emit(string(line))
 	}
 	w.line = w.line[:0]

@@ -5,9 +5,10 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/infolder"
@@ -28,7 +29,7 @@ type SkippedCompose struct {
 }
 
 // projectName matches a plain name at the top level of a Compose file.
-var projectName = regexp.MustCompile(`(?m)^name:[ \t]+["']?([a-z0-9][a-z0-9_-]*)["']?\s*(#.*)?$`)
+var projectName = lazy.Regexp(`(?m)^name:[ \t]+["']?([a-z0-9][a-z0-9_-]*)["']?\s*(#.*)?$`)
 
 // findCompose returns the Compose file that Read does not translate, or nil.
 func findCompose(dir fs.FS) *SkippedCompose {
@@ -47,7 +48,7 @@ func findCompose(dir fs.FS) *SkippedCompose {
 	skipped := &SkippedCompose{File: names[0], project: variables["COMPOSE_PROJECT_NAME"]}
 	for _, name := range slices.Backward(names) {
 		text, _ := infolder.Read(dir, name) // without it, the name of the folder counts
-		if stated := projectName.FindSubmatch(text); stated != nil && skipped.project == "" {
+		if stated := projectName().FindSubmatch(text); stated != nil && skipped.project == "" {
 			skipped.project = string(stated[1])
 		}
 	}

@@ -4,9 +4,10 @@ import (
 	"cmp"
 	_ "embed"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/text/usertext"
 	"github.com/strakeproject/strake/unit"
@@ -107,7 +108,7 @@ func checkAtMostOnce(s bundle.Source, owner string, isMain bool) error {
 }
 
 // variableName matches the names that systemd accepts.
-var variableName = regexp.MustCompile(`^[A-Za-z_]\w*=`)
+var variableName = lazy.Regexp(`^[A-Za-z_]\w*=`)
 
 // checkVariables refuses a word of Environment= that systemd would skip. systemd prints such a word in the journal,
 // where each reader sees the value. So the error has only its place.
@@ -124,27 +125,27 @@ func checkVariables(s bundle.Source) error {
 }
 
 var (
-	quotedWord = regexp.MustCompile(`^\s*((?:[^\s"'\\]|\\.|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')+)(?:\s|$)`)
+	quotedWord = lazy.Regexp(`^\s*((?:[^\s"'\\]|\\.|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')+)(?:\s|$)`)
 	// escape matches the escapes of systemd.syntax(7), and the specifiers of systemd.unit(5).
-	escape = regexp.MustCompile(`\\([abfnrtvs\\"']|x[[:xdigit:]]{2}|[0-3][0-7]{2}|u[[:xdigit:]]{4}|U[[:xdigit:]]{8})|%[%aAbBcCdDEfgGhHiIjJlLmMnNopPqrRsStTuUvVwWyY]`)
+	escape = lazy.Regexp(`\\([abfnrtvs\\"']|x[[:xdigit:]]{2}|[0-3][0-7]{2}|u[[:xdigit:]]{4}|U[[:xdigit:]]{8})|%[%aAbBcCdDEfgGhHiIjJlLmMnNopPqrRsStTuUvVwWyY]`)
 	// badSpecifier matches what is left of the specifiers after escape.
-	badSpecifier = regexp.MustCompile(`%[[:alnum:]]`)
+	badSpecifier = lazy.Regexp(`%[[:alnum:]]`)
 )
 
 func problemOfVariables(text string) string {
 	for strings.TrimSpace(text) != "" {
-		m := quotedWord.FindStringSubmatch(text)
+		m := quotedWord().FindStringSubmatch(text)
 		if m == nil {
 			return "has a quote that does not end"
 		}
 		text = text[len(m[0]):]
-		plain := escape.ReplaceAllString(m[1], "_")
+		plain := escape().ReplaceAllString(m[1], "_")
 		switch {
 		case strings.Contains(plain, `\`):
 			return `has an unknown escape: write \\ for a backslash`
-		case badSpecifier.MatchString(plain):
+		case badSpecifier().MatchString(plain):
 			return "has an unknown specifier: write %% for a percent sign"
-		case !variableName.MatchString(strings.NewReplacer(`"`, "", "'", "").Replace(plain)):
+		case !variableName().MatchString(strings.NewReplacer(`"`, "", "'", "").Replace(plain)):
 			return `has a word that is not NAME=VALUE with a name of letters, digits and _: write "NAME=two words" in quotes`
 		}
 	}

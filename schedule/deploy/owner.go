@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/text/lazy"
+
 	"github.com/strakeproject/strake/internal/container/infolder"
 	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/internal/text/usertext"
@@ -101,9 +103,9 @@ func (f *Folder) readEnvironment(dir fs.FS, home string) error {
 }
 
 var (
-	assignment = regexp.MustCompile(`^([A-Za-z_]\w*)\s*=\s*(.*)$`)
+	assignment = lazy.Regexp(`^([A-Za-z_]\w*)\s*=\s*(.*)$`)
 	// reference matches an escaped character, $NAME, ${NAME}, ${NAME:-DEFAULT} and ${NAME:+OTHER}.
-	reference = regexp.MustCompile(`\\(.)|\$(\w+)|\$\{(\w+)(?::([-+])((?:[^{}]|\{\w+\})*))?\}|%`)
+	reference = lazy.Regexp(`\\(.)|\$(\w+)|\$\{(\w+)(?::([-+])((?:[^{}]|\{\w+\})*))?\}|%`)
 	// userVariables have the specifiers that stand for the variables of a user's manager.
 	userVariables = map[string]string{"HOME": "%h", "USER": "%u", "XDG_RUNTIME_DIR": "%t"}
 )
@@ -113,8 +115,8 @@ var (
 func parseEnvironment(text string, variables map[string]string) (invalid []int) {
 	var expand func(string) string
 	expand = func(value string) string {
-		return reference.ReplaceAllStringFunc(value, func(match string) string {
-			m := reference.FindStringSubmatch(match)
+		return reference().ReplaceAllStringFunc(value, func(match string) string {
+			m := reference().FindStringSubmatch(match)
 			known := cmp.Or(variables[m[2]+m[3]], userVariables[m[2]+m[3]])
 			switch {
 			case m[2]+m[3] == "":
@@ -127,7 +129,7 @@ func parseEnvironment(text string, variables map[string]string) (invalid []int) 
 	}
 	for i, line := range strings.Split(usertext.TrimBOM(text), "\n") {
 		line = strings.TrimSpace(line)
-		m := assignment.FindStringSubmatch(line)
+		m := assignment().FindStringSubmatch(line)
 		if m == nil || strings.ContainsAny(line, "\r\x00") {
 			if line != "" && line[0] != '#' && line[0] != ';' {
 				invalid = append(invalid, i+1)
@@ -231,11 +233,11 @@ func withOwner(u Unit, owner string, old *unit.File, variables map[string]string
 	return main.WithFiles(files)
 }
 
-var adaptingOption = regexp.MustCompile(`[:,](U|idmap|chown)\b`)
+var adaptingOption = lazy.Regexp(`[:,](U|idmap|chown)\b`)
 
 // adaptsOwners reports whether a line mounts files with the IDs of the container.
 func adaptsOwners(o unit.Option) bool {
-	return (o.Name == "Volume" || o.Name == "Mount") && adaptingOption.MatchString(o.Value)
+	return (o.Name == "Volume" || o.Name == "Mount") && adaptingOption().MatchString(o.Value)
 }
 
 func isOwnerWarning(w unit.Warning) bool { return w.Key == "Owner" }
@@ -259,9 +261,9 @@ func (u Unit) sets(variable string) bool {
 
 var (
 	// ofUser matches what differs between root and a user, after %% and $$.
-	ofUser = regexp.MustCompile(`%%|\$\$|%t/podman|%[hUG]|keep-id|\$\{\w+\}`)
+	ofUser = lazy.Regexp(`%%|\$\$|%t/podman|%[hUG]|keep-id|\$\{\w+\}`)
 	// bySystemd matches the variables that systemd or the agent may set.
-	bySystemd = regexp.MustCompile(`^(\w+_DIRECTORY|PATH|LANG|INVOCATION_ID|MAINPID|PODMAN_SYSTEMD_UNIT)$`)
+	bySystemd = lazy.Regexp(`^(\w+_DIRECTORY|PATH|LANG|INVOCATION_ID|MAINPID|PODMAN_SYSTEMD_UNIT)$`)
 )
 
 // warnAboutOwner names the lines that mean something else than on a rootless host.
@@ -283,11 +285,11 @@ func (u Unit) warnAboutOwner(owner string) (warnings []Warning) {
 			case len(unit.ProfileOf(u.Name, u.File).Volumes) > 0 && !u.hasOption(adaptsOwners):
 				warn("UserNS=auto may give the container other IDs than its data has: add the option idmap or U to its volumes")
 			}
-			for _, word := range ofUser.FindAllString(o.Value, -1) {
+			for _, word := range ofUser().FindAllString(o.Value, -1) {
 				switch name := strings.Trim(word, "${}"); {
 				case word == "%%" || word == "$$" || o.Section == "X-Fleet" || o.Name == "Description":
 				case word[0] == '$':
-					if !readsFile && !bySystemd.MatchString(name) && !u.sets(name) && !strings.Contains(given, `"`+name+"=") && (!isUser || userVariables[name] == "") {
+					if !readsFile && !bySystemd().MatchString(name) && !u.sets(name) && !strings.Contains(given, `"`+name+"=") && (!isUser || userVariables[name] == "") {
 						warn(word + " is empty, because nothing sets it: set it in [Service], or write $" + word + " for a variable of the container; environment.d counts only with --owner")
 					}
 				case word == "%t/podman" && isUser:

@@ -6,10 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/text/distinct"
 	"github.com/strakeproject/strake/schedule/api"
@@ -193,7 +194,7 @@ func surplusOf(g record.VolumeGroup) []record.KeptData {
 	return all[1 : len(all)-1]
 }
 
-var passwordVariable = regexp.MustCompile(`(\w*PASSWORD\w*)=([^\s"]*)`)
+var passwordVariable = lazy.Regexp(`(\w*PASSWORD\w*)=([^\s"]*)`)
 
 // otherPasswords returns the names of the passwords that differ between the writers of two volumes.
 func (c cluster) otherPasswords(v ReplacedVolume) (names []string) {
@@ -201,7 +202,7 @@ func (c cluster) otherPasswords(v ReplacedVolume) (names []string) {
 		all := map[string]string{}
 		for _, user := range v.Users {
 			for _, line := range c.units[user.Unit].File.Values("Container", "Environment") {
-				for _, match := range passwordVariable.FindAllStringSubmatch(line, -1) {
+				for _, match := range passwordVariable().FindAllStringSubmatch(line, -1) {
 					all[match[1]] = match[2]
 				}
 			}

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/text/lazy"
+
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/host/oschannel"
 	"github.com/strakeproject/strake/schedule/record"
@@ -40,8 +42,8 @@ func (p *Plan) warnAboutPodman(units []record.Unit, machines []record.Machine) {
 
 // These match a setting in the form KEY=VALUE.
 var (
-	noNewPrivileges = regexp.MustCompile(`^NoNewPrivileges=(?i:1|yes|true|on)$|^PodmanArgs=.*no-new-privileges([=:]true)?("|\s|$)`)
-	otherProfile    = regexp.MustCompile(`^AppArmor=|^PodmanArgs=.*(apparmor=|--privileged)`)
+	noNewPrivileges = lazy.Regexp(`^NoNewPrivileges=(?i:1|yes|true|on)$|^PodmanArgs=.*no-new-privileges([=:]true)?("|\s|$)`)
+	otherProfile    = lazy.Regexp(`^AppArmor=|^PodmanArgs=.*(apparmor=|--privileged)`)
 )
 
 func (p *Plan) warnAboutAppArmor(units []record.Unit, machines []record.Machine) {
@@ -59,8 +61,8 @@ func (p *Plan) warnAboutAppArmor(units []record.Unit, machines []record.Machine)
 		"many programs: remove the setting, or add the rule from docs/host.md on each of these machines"
 	for _, u := range units {
 		for _, s := range p.units[u.Name].Sources {
-			line := containerLine(s.File, noNewPrivileges)
-			if line > 0 && containerLine(s.File, otherProfile) == 0 {
+			line := containerLine(s.File, noNewPrivileges())
+			if line > 0 && containerLine(s.File, otherProfile()) == 0 {
 				p.Warnings = append(p.Warnings, Warning{s.Path, line, text})
 			}
 		}

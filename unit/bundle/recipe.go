@@ -164,7 +164,7 @@ func flagsOf(p podman.Part, isCompose bool) (flags []string, _ error) {
 			}
 			switch {
 			case needlessFlag.MatchString(flag), isCompose && fullNameFlag.MatchString(flag):
-			case podman.PortableFlag.MatchString(flag):
+			case podman.PortableFlag().MatchString(flag):
 				flags = append(flags, flag)
 			default:
 				return nil, obstacle(key)

@@ -17,11 +17,12 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing/fstest"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/unit"
@@ -178,19 +179,19 @@ func IsService(f *unit.File) bool {
 
 // generatedName matches "shop-db.container" and "shop-db.container: line 3". The first group is the text before
 // it, unless the name is a part of a command or of the name of data.
-var generatedName = regexp.MustCompile(`(^|\b[Uu]nit |rollout of )([\w.@-]+\.(?:container|volume|network|build))(?:: line (\d+))?(:| )`)
+var generatedName = lazy.Regexp(`(^|\b[Uu]nit |rollout of )([\w.@-]+\.(?:container|volume|network|build))(?:: line (\d+))?(:| )`)
 
-var addOption = regexp.MustCompile(`\b(add \w+)=(\S+) to \[X-Fleet\]`)
+var addOption = lazy.Regexp(`\b(add \w+)=(\S+) to \[X-Fleet\]`)
 
 // Explain returns a warning or an error about a generated file with its place in the Compose file.
 // Other texts stay unchanged.
 func (p *Project) Explain(text string) string {
-	m := generatedName.FindStringSubmatch(text)
+	m := generatedName().FindStringSubmatch(text)
 	if m == nil || p.files[m[2]] == nil {
 		return text
 	}
 	f := p.files[m[2]]
-	text = addOption.ReplaceAllString(text, `$1: "$2" to x-fleet`)
+	text = addOption().ReplaceAllString(text, `$1: "$2" to x-fleet`)
 	if m[1] != "" || m[4] != ":" {
 		return strings.Replace(text, m[2], m[2]+" ("+p.sources.where(f.origin...)+")", 1)
 	}

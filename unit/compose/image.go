@@ -8,10 +8,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
@@ -229,13 +230,13 @@ func (s service) addBases(f *file, dockerfile string) {
 }
 
 // fromLine matches the base and the name of a stage in a Dockerfile.
-var fromLine = regexp.MustCompile(`(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?`)
+var fromLine = lazy.Regexp(`(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?`)
 
 // addFullNames completes the short names of bases for a unit that keeps its .build file, which each machine then runs.
 // A build on one machine ignores these flags, and finds each short name at Docker Hub.
 func addFullNames(f *file, dockerfile string) {
 	known := []string{"scratch"}
-	for _, m := range fromLine.FindAllStringSubmatch(dockerfile, -1) {
+	for _, m := range fromLine().FindAllStringSubmatch(dockerfile, -1) {
 		name, err := fullName(m[1])
 		if err == nil && !strings.HasPrefix(name, m[1]) && !slices.Contains(known, strings.ToLower(m[1])) {
 			flag(f, "build", "--build-context", m[1]+"=docker-image://"+name)

@@ -12,10 +12,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
@@ -317,14 +318,14 @@ func (l *loaderLog) substitute(value string, variables template.Mapping) (string
 	return l.sources.substitute(value, variables)
 }
 
-var unsetVariable = regexp.MustCompile(`^The "(.*)" variable is not set`)
+var unsetVariable = lazy.Regexp(`^The "(.*)" variable is not set`)
 
 // Levels implements [logrus.Hook].
 func (l *loaderLog) Levels() []logrus.Level { return []logrus.Level{logrus.WarnLevel} }
 
 // Fire implements [logrus.Hook].
 func (l *loaderLog) Fire(e *logrus.Entry) error {
-	switch m := unsetVariable.FindStringSubmatch(e.Message); {
+	switch m := unsetVariable().FindStringSubmatch(e.Message); {
 	case m != nil && l.value != "":
 		l.unset[l.value] = distinct.Append(l.unset[l.value], m[1])
 	case m != nil:

@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
@@ -142,7 +143,7 @@ func (s service) checkPort(p types.ServicePortConfig) {
 	}
 }
 
-var networkName = regexp.MustCompile(`^[[:alnum:]][\w.-]*$`)
+var networkName = lazy.Regexp(`^[[:alnum:]][\w.-]*$`)
 
 // network returns the file of a network. An external one has a file, too, so that each machine can create it. A plan
 // of package deploy puts the cluster's definition into that file.
@@ -151,7 +152,7 @@ func (t *translator) network(key string) string {
 	if t.files[name] != nil {
 		return name
 	}
-	if !networkName.MatchString(n.Name) {
+	if !networkName().MatchString(n.Name) {
 		t.fail([]string{"networks", key, "name"}, "%q is not the name of a network: use letters, digits, and _ . - after the first", n.Name)
 	}
 	if slices.Contains([]string{"host", "none", "bridge", "default", "private", "container", "ns", "pasta", "slirp4netns"}, n.Name) {

@@ -6,11 +6,12 @@ import (
 	"io/fs"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
@@ -99,7 +100,7 @@ func (t *translator) addService(c types.ServiceConfig, replica int) {
 // addNames adds what names the container beside its networks. It returns the service without a host name
 // that is a template of Swarm, and so no alias.
 func (s service) addNames() types.ServiceConfig {
-	if isForSwarm(s.c) && swarmTemplate.MatchString(s.c.Hostname) {
+	if isForSwarm(s.c) && swarmTemplate().MatchString(s.c.Hostname) {
 		s.set("hostname", "HostName", s.c.Hostname)
 		s.c.Hostname = ""
 	}
@@ -137,12 +138,12 @@ func (s service) addLabels() {
 	s.add("", "Label", podman.KeepsVolumesLabel+"=true")
 }
 
-var exposedPort = regexp.MustCompile(`^\d{1,5}(-\d{1,5})?(/tcp|/udp)?$`)
+var exposedPort = lazy.Regexp(`^\d{1,5}(-\d{1,5})?(/tcp|/udp)?$`)
 
 // addExposedPorts opens the ports only to the cluster, at the private address. A proxy that reads the socket learns from it where the service listens.
 func (s service) addExposedPorts() {
 	for _, port := range s.c.Expose {
-		if exposedPort.MatchString(port) {
+		if exposedPort().MatchString(port) {
 			s.set("expose", "ExposeHostPort", port)
 		} else {
 			s.note("expose", "%q is skipped, because it is not a port such as 80 or 53/udp", port)

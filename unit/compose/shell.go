@@ -10,9 +10,10 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
@@ -57,7 +58,7 @@ func newEnvironment(i Invocation, folder string) (environment, error) {
 	}
 	for _, entry := range i.Env {
 		name, value, hasValue := strings.Cut(entry, "=")
-		if !variableName.MatchString(name) {
+		if !variableName().MatchString(name) {
 			return e, flagtext.Errorf("{Invocation.Env|--env} takes NAME or NAME=VALUE, with a name of letters, digits and _")
 		}
 		if !hasValue {
@@ -72,9 +73,9 @@ func newEnvironment(i Invocation, folder string) (environment, error) {
 }
 
 var (
-	variableName = regexp.MustCompile(`^[\w.-]+$`)
-	definition   = regexp.MustCompile(`(?m)^\x{FEFF}?[ \t]*(?:export[ \t]+)?([\w.-]+)[ \t]*[=:](.*)`)
-	mention      = regexp.MustCompile(`\$\{?(\w+)`)
+	variableName = lazy.Regexp(`^[\w.-]+$`)
+	definition   = lazy.Regexp(`(?m)^\x{FEFF}?[ \t]*(?:export[ \t]+)?([\w.-]+)[ \t]*[=:](.*)`)
+	mention      = lazy.Regexp(`\$\{?(\w+)`)
 )
 
 // readVariables reads .env. A line such as TAG=${TAG:-1} asks the shell.
@@ -89,7 +90,7 @@ func (s *sources) readVariables() (err error) {
 	s.formulas = readFormulas(s.dotEnv(), text)
 	s.ofIncludes = map[string]string{}
 	isOwn := map[string]bool{}
-	for _, at := range definition.FindAllSubmatchIndex(text, -1) {
+	for _, at := range definition().FindAllSubmatchIndex(text, -1) {
 		name, value := string(text[at[2]:at[3]]), string(text[at[4]:at[5]])
 		isOwn[name] = isOwn[name] || !slices.Contains(mentionedIn(value), name)
 		s.places[name] = fmt.Sprintf("%s: line %d", s.dotEnv(), 1+bytes.Count(text[:at[2]], []byte("\n")))
@@ -135,7 +136,7 @@ func (s *sources) readVariables() (err error) {
 
 // mentionedIn returns the variables of a text.
 func mentionedIn(text string) (names []string) {
-	for _, m := range mention.FindAllStringSubmatch(text, -1) {
+	for _, m := range mention().FindAllStringSubmatch(text, -1) {
 		names = distinct.Append(names, m[1])
 	}
 	return names

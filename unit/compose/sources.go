@@ -9,9 +9,10 @@ import (
 	"io/fs"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/template"
 	"go.yaml.in/yaml/v4"
@@ -118,7 +119,7 @@ func (s *sources) read(name, base string) error {
 }
 
 // bareSchedule matches a line of cron whose first sign has a meaning in YAML.
-var bareSchedule = regexp.MustCompile(`\bSchedule: +(@|\*[ /:-])`)
+var bareSchedule = lazy.Regexp(`\bSchedule: +(@|\*[ /:-])`)
 
 // invisibleCause explains a mistake in the syntax that an editor does not show. The parser may notice it a line later.
 func invisibleCause(text []byte, err error) string {
@@ -131,7 +132,7 @@ func invisibleCause(text []byte, err error) string {
 		switch {
 		case isNear && strings.HasPrefix(strings.TrimLeft(line, " "), "\t"):
 			return fmt.Sprintf(": line %d is indented with a tab, and YAML needs spaces", i+1)
-		case isNear && bareSchedule.MatchString(line):
+		case isNear && bareSchedule().MatchString(line):
 			return fmt.Sprintf(": line %d needs quotes around the value of Schedule", i+1)
 		case isNear && strings.Contains(line, "\u00a0"):
 			return fmt.Sprintf(": line %d has a no-break space, as text from a web page can", i+1)
@@ -307,30 +308,30 @@ func (s *sources) find(accepts func(string) bool) (all [][]string) {
 
 var (
 	// keyInError matches how the loader names a key: services.db.ports, services[db].ports or service "db".
-	keyInError    = regexp.MustCompile(`\b(service|volume|network|secret|config)(?:s\.|s\[| ")([\w-]+(?:\]?\.[\w-]+)*)`)
-	unknownKey    = regexp.MustCompile(`additional properties '([^']+)'`)
-	undefinedName = regexp.MustCompile(` undefined (service|volume|network|secret|config) `)
-	cycle         = regexp.MustCompile(`dependency cycle detected: (\S+)`)
-	validating    = regexp.MustCompile(`^validating [^:]+: +`)
+	keyInError    = lazy.Regexp(`\b(service|volume|network|secret|config)(?:s\.|s\[| ")([\w-]+(?:\]?\.[\w-]+)*)`)
+	unknownKey    = lazy.Regexp(`additional properties '([^']+)'`)
+	undefinedName = lazy.Regexp(` undefined (service|volume|network|secret|config) `)
+	cycle         = lazy.Regexp(`dependency cycle detected: (\S+)`)
+	validating    = lazy.Regexp(`^validating [^:]+: +`)
 )
 
 // locate adds the file and the line to an error of the loader.
 func (s *sources) locate(err error) error {
 	var at []string
-	text := validating.ReplaceAllString(s.relative(err.Error()), "")
-	if m := keyInError.FindStringSubmatch(text); m != nil {
+	text := validating().ReplaceAllString(s.relative(err.Error()), "")
+	if m := keyInError().FindStringSubmatch(text); m != nil {
 		at = append([]string{m[1] + "s"}, strings.Split(strings.ReplaceAll(m[2], "]", ""), ".")...)
-		if m := undefinedName.FindStringSubmatch(text); m != nil && len(at) == 2 {
+		if m := undefinedName().FindStringSubmatch(text); m != nil && len(at) == 2 {
 			at = append(at, strings.Replace(m[1]+"s", "services", "depends_on", 1))
 		}
-	} else if m := cycle.FindStringSubmatch(text); m != nil {
+	} else if m := cycle().FindStringSubmatch(text); m != nil {
 		at = []string{"services", m[1], "depends_on"}
 	} else if last := strings.Trim(text[strings.LastIndex(text, " ")+1:], `"`); len(last) > 2 {
 		if found := s.find(func(value string) bool { return strings.Contains(value, last) }); len(found) == 1 {
 			at = found[0]
 		}
 	}
-	if m := unknownKey.FindStringSubmatch(text); m != nil {
+	if m := unknownKey().FindStringSubmatch(text); m != nil {
 		at, text = append(at, m[1]), "Compose has no such key"
 	} else if strings.HasSuffix(text, " false schema") {
 		text = "Compose has no such key"

@@ -5,11 +5,12 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/compose-spec/compose-go/v2/types"
 )
@@ -131,15 +132,15 @@ func (t *translator) normalizeRestart(c *types.ServiceConfig) {
 	}
 }
 
-var swarmProvider = regexp.MustCompile(`(?i)providers[._](swarm|docker[._]swarmmode($|=true))`)
+var swarmProvider = lazy.Regexp(`(?i)providers[._](swarm|docker[._]swarmmode($|=true))`)
 
 func (t *translator) warnAboutSwarmProvider(c types.ServiceConfig) {
 	const advice = "give each site Host in x-fleet, which needs no Traefik; or use Traefik's Docker provider, which sees the containers of one machine"
-	if slices.ContainsFunc(c.Command, swarmProvider.MatchString) {
+	if slices.ContainsFunc(c.Command, swarmProvider().MatchString) {
 		t.warn([]string{"services", c.Name, "command"}, "Traefik's Swarm provider finds no services here: %s", advice)
 	}
 	for name, value := range c.Environment.ToMapping() {
-		if swarmProvider.MatchString(name + "=" + value) {
+		if swarmProvider().MatchString(name + "=" + value) {
 			t.warn([]string{"services", c.Name, "environment"}, "Traefik's Swarm provider finds no services here: %s", advice)
 		}
 	}
@@ -230,7 +231,7 @@ func (s service) addPlacement(p types.Placement) {
 		if strings.EqualFold(key, "node.id") {
 			key = "node.hostname"
 		}
-		if label := machineLabel(key); plainWord.MatchString(label) && !strings.Contains(label, "/") {
+		if label := machineLabel(key); plainWord().MatchString(label) && !strings.Contains(label, "/") {
 			keys = append(keys, label)
 		} else {
 			s.note("deploy placement preferences", "%q has no effect: name a label such as node.labels.zone", preference.Spread)
@@ -245,13 +246,13 @@ func (s service) addPlacement(p types.Placement) {
 }
 
 var (
-	constraintText = regexp.MustCompile(`^\s*([^\s=!]+)\s*(==|!=)\s*([^"\\=]*[^"\\=\s])\s*$`)
-	plainWord      = regexp.MustCompile(`^[\w./:@+-]+$`)
+	constraintText = lazy.Regexp(`^\s*([^\s=!]+)\s*(==|!=)\s*([^"\\=]*[^"\\=\s])\s*$`)
+	plainWord      = lazy.Regexp(`^[\w./:@+-]+$`)
 )
 
 // conditionOf returns a constraint of Swarm as a condition of Require=, or "" if all machines meet it.
 func conditionOf(constraint string) (string, error) {
-	m := constraintText.FindStringSubmatch(constraint)
+	m := constraintText().FindStringSubmatch(constraint)
 	if m == nil {
 		return "", fmt.Errorf("%q is not KEY==VALUE or KEY!=VALUE", constraint)
 	}
@@ -269,10 +270,10 @@ func conditionOf(constraint string) (string, error) {
 		value = architecture(value)
 	}
 	label := machineLabel(key)
-	if !plainWord.MatchString(label) {
+	if !plainWord().MatchString(label) {
 		return "", fmt.Errorf("machines have no %s: use node.hostname, node.platform.arch or node.labels", key)
 	}
-	if !plainWord.MatchString(value) {
+	if !plainWord().MatchString(value) {
 		value = `"` + value + `"`
 	}
 	return label + operator + value, nil
@@ -320,7 +321,7 @@ func (s service) addRollout(d types.DeployConfig) {
 	}
 }
 
-var swarmTemplate = regexp.MustCompile(`\{\{\s*\.((?:Service|Node|Task)\.\w+)\s*\}\}`)
+var swarmTemplate = lazy.Regexp(`\{\{\s*\.((?:Service|Node|Task)\.\w+)\s*\}\}`)
 
 // fillTemplates replaces the templates that Swarm knows in a host name and in variables, such as {{.Node.Hostname}}.
 func (s service) fillTemplates() {
@@ -332,8 +333,8 @@ func (s service) fillTemplates() {
 		if line.key != "HostName" && line.key != "Environment" {
 			continue
 		}
-		s.settings[i].value = swarmTemplate.ReplaceAllStringFunc(line.value, func(text string) string {
-			value := values[swarmTemplate.FindStringSubmatch(text)[1]]
+		s.settings[i].value = swarmTemplate().ReplaceAllStringFunc(line.value, func(text string) string {
+			value := values[swarmTemplate().FindStringSubmatch(text)[1]]
 			if value == "" {
 				s.file.warn(slices.Concat(s.origin, line.origin), "%s has no equal here, so the container gets %s", text, s.container())
 			}

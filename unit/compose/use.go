@@ -198,7 +198,7 @@ func (all *formulas) merge(file string, n *yaml.Node, key []string) {
 	default:
 		for _, item := range items(n) {
 			name, text, hasValue := strings.Cut(item.Value, "=")
-			switch isNamed := variableName.MatchString(name); {
+			switch isNamed := variableName().MatchString(name); {
 			case isNamed && hasValue && endsIn(key, "environment", "args", "labels", "sysctls"):
 				all.set(formula{key: below(name), text: text, file: file, line: item.Line})
 			case isNamed && endsIn(key, "environment", "args"):
@@ -279,9 +279,9 @@ func readFormulas(file string, text []byte) map[string]formula {
 		all[name] = formula{key: []string{"environment", name}, text: restore.Replace(value), file: file}
 	}
 	for i, line := range strings.Split(string(text), "\n") {
-		m := definition.FindStringSubmatch(line)
+		m := definition().FindStringSubmatch(line)
 		if m == nil {
-			m = definition.FindStringSubmatch(line + "=") // a name without a value
+			m = definition().FindStringSubmatch(line + "=") // a name without a value
 		}
 		if m == nil || all[m[1]].key == nil {
 			continue

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/text/lazy"
+
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/bridge"
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
@@ -32,7 +34,7 @@ func directNetwork(b podman.Bundle, p podman.Part) string {
 	for _, a := range b.Attachments(p) {
 		options := podman.Words(a.File().All("Options", "--opt", "-o")...)
 		mode := ""
-		if slices.ContainsFunc(options, unmanaged.MatchString) {
+		if slices.ContainsFunc(options, unmanaged().MatchString) {
 			mode = "unmanaged"
 		}
 		switch {
@@ -46,12 +48,12 @@ func directNetwork(b podman.Bundle, p podman.Part) string {
 }
 
 var (
-	unmanaged = regexp.MustCompile(`(^|,)mode=unmanaged(,|$)`)
+	unmanaged = lazy.Regexp(`(^|,)mode=unmanaged(,|$)`)
 	// remoteType matches the file systems for which the kernel connects, and remoteSource a device on a server.
-	remoteType   = regexp.MustCompile(`^(nfs4?|cifs|smb3|ceph|glusterfs|9p)$`)
-	remoteSource = regexp.MustCompile(`^(//[^/]|[^/]*:/)`)
+	remoteType   = lazy.Regexp(`^(nfs4?|cifs|smb3|ceph|glusterfs|9p)$`)
+	remoteSource = lazy.Regexp(`^(//[^/]|[^/]*:/)`)
 	// serverAddress matches the address in addr=192.0.2.7, in 192.0.2.7:/srv and in //192.0.2.7/srv.
-	serverAddress = regexp.MustCompile(`\b(?:addr|ip)=\[?([\da-fA-F.:]+)|^(?://)?\[?([\da-fA-F.:]+?)\]?:?/`)
+	serverAddress = lazy.Regexp(`\b(?:addr|ip)=\[?([\da-fA-F.:]+)|^(?://)?\[?([\da-fA-F.:]+?)\]?:?/`)
 )
 
 func remoteMount(p podman.Part, allow []netip.Prefix) string {
@@ -65,9 +67,9 @@ func remoteMount(p podman.Part, allow []netip.Prefix) string {
 		}
 	}
 	kind := p.Value(section, "Type")
-	isRemote := remoteType.MatchString(kind)
+	isRemote := remoteType().MatchString(kind)
 	if kind == "" {
-		isRemote = remoteSource.MatchString(device)
+		isRemote = remoteSource().MatchString(device)
 	}
 	if !isRemote || isAllowedServer(allow, p.Expand(p.Value(section, "Options")), device) {
 		return ""
@@ -78,7 +80,7 @@ func remoteMount(p podman.Part, allow []netip.Prefix) string {
 // isAllowedServer reports whether the first text that names a server has an address in allow.
 func isAllowedServer(allow []netip.Prefix, texts ...string) bool {
 	for _, text := range texts {
-		if m := serverAddress.FindStringSubmatch(text); m != nil {
+		if m := serverAddress().FindStringSubmatch(text); m != nil {
 			addr, _ := netip.ParseAddr(m[1] + m[2]) // no network contains a host name
 			return slices.ContainsFunc(allow, func(p netip.Prefix) bool { return p.Contains(addr) })
 		}
@@ -96,10 +98,10 @@ var bypassCommands = []struct {
 	{regexp.MustCompile(`\bsystemd-run\s`), "systemd-run starts its command outside of the unit"},
 	{regexp.MustCompile(`\b(macvlan|ipvlan)\b`), "its command uses a network that bypasses the firewall of the machine"},
 	{regexp.MustCompile(`\bmount(\.|\s.*(-t\s*|--types[= ]))(nfs|cifs|smb3|ceph)`), "its command mounts from a file server"},
-	{machineSlice, "its container runs in a slice of the machine's own programs"},
+	{machineSlice(), "its container runs in a slice of the machine's own programs"},
 }
 
-var machineSlice = regexp.MustCompile(`--cgroup-parent[= ]["']?/?(system|user)[.-]`)
+var machineSlice = lazy.Regexp(`--cgroup-parent[= ]["']?/?(system|user)[.-]`)
 
 func foreignProcess(p podman.Part) string {
 	user := p.Value("Service", "User")
@@ -110,7 +112,7 @@ func foreignProcess(p podman.Part) string {
 	for _, key := range []string{"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"} {
 		commands = append(commands, p.Values("Service", key)...)
 	}
-	commands = append(commands, machineSlice.FindString(strings.Join(p.All("PodmanArgs"), " ")))
+	commands = append(commands, machineSlice().FindString(strings.Join(p.All("PodmanArgs"), " ")))
 	for _, c := range bypassCommands {
 		if slices.ContainsFunc(commands, c.pattern.MatchString) {
 			return c.reason

@@ -9,10 +9,11 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
@@ -212,8 +213,8 @@ func (r *Runner) linkFolders(dir string, folders map[string]string) error {
 //
 //	quadlet-generator[42]: converting "web.container": unsupported key 'Foo' in group 'Container' in /PATH/web.container
 var (
-	logPrefix  = regexp.MustCompile(`^quadlet-generator\[\d+\]: `)
-	conversion = regexp.MustCompile(`^converting "(\S+)": (.*?)(?: in \S+\.\w+)?$`)
+	logPrefix  = lazy.Regexp(`^quadlet-generator\[\d+\]: `)
+	conversion = lazy.Regexp(`^converting "(\S+)": (.*?)(?: in \S+\.\w+)?$`)
 )
 
 // generate runs Podman's generator. An error has the form "web.container: REASON".
@@ -227,9 +228,9 @@ func (r *Runner) generate(ctx context.Context, dir, out string) error {
 	err := cmd.Run()
 	var reasons []string
 	for line := range strings.Lines(strings.ReplaceAll(stderr.String(), dir+"/", "")) {
-		line = logPrefix.ReplaceAllString(strings.TrimSpace(line), "")
+		line = logPrefix().ReplaceAllString(strings.TrimSpace(line), "")
 		if !strings.HasPrefix(line, "Warning: ") {
-			reasons = append(reasons, conversion.ReplaceAllString(line, "$1: $2"))
+			reasons = append(reasons, conversion().ReplaceAllString(line, "$1: $2"))
 		}
 	}
 	switch {

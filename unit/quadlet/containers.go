@@ -6,11 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/container/twin"
@@ -108,7 +109,7 @@ func (q *quadlet) hasNoCheck() bool {
 }
 
 // anonymousVolume matches the name that Podman or Docker gives to a volume without one.
-var anonymousVolume = regexp.MustCompile(`^[0-9a-f]{64}$`)
+var anonymousVolume = lazy.Regexp(`^[0-9a-f]{64}$`)
 
 func (c container) isStarting() bool {
 	return c.State == "running" && strings.Contains(c.Status, "starting")

@@ -59,7 +59,7 @@ func dockerVolumes() (names string) {
 	}
 	entries, _ := os.ReadDir(filepath.Join(cmp.Or(settings.Root, "/var/lib/docker"), "volumes")) // most machines have none
 	for _, e := range entries {
-		if e.IsDir() && !anonymousVolume.MatchString(e.Name()) && len(names) < 16<<10 {
+		if e.IsDir() && !anonymousVolume().MatchString(e.Name()) && len(names) < 16<<10 {
 			names += "," + e.Name()
 		}
 	}

@@ -117,7 +117,7 @@ func guardLine(service *unit.File, rules []string) string {
 		return ""
 	}
 	key := "ExecCondition"
-	if mounts.MatchString("ExecStartPre=" + strings.Join(service.Values("Service", "ExecStartPre"), " ")) {
+	if mounts().MatchString("ExecStartPre=" + strings.Join(service.Values("Service", "ExecStartPre"), " ")) {
 		key = "ExecStartPre"
 	}
 	return key + "=+/bin/sh -c '" + escapeForSystemd(guardScript) + "' check-data " + escapeForSystemd(podman.Quote(rules...))

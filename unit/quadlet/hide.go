@@ -8,9 +8,10 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/host/atomicfile"
@@ -198,15 +199,15 @@ func hideValues(f *unit.File, dir string) (*unit.File, map[string]shipped, error
 var escapeInQuotes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`").Replace
 
 var (
-	identifier = regexp.MustCompile(`^[A-Za-z_]\w*$`)
-	specifier  = regexp.MustCompile(`%[0-9A-Za-z]`)
+	identifier = lazy.Regexp(`^[A-Za-z_]\w*$`)
+	specifier  = lazy.Regexp(`%[0-9A-Za-z]`)
 )
 
 // addEnvironment hides the assignments of Environment= that have no specifier.
 func (h *hider) addEnvironment(lines []string) {
 	for _, w := range splitWords(strings.Join(lines, " ")) {
 		name, value, isAssignment := strings.Cut(w.text, "=")
-		if isAssignment && identifier.MatchString(name) && !specifier.MatchString(strings.ReplaceAll(value, "%%", "")) {
+		if isAssignment && identifier().MatchString(name) && !specifier().MatchString(strings.ReplaceAll(value, "%%", "")) {
 			h.variables[name] = strings.ReplaceAll(value, "%%", "%")
 		} else {
 			delete(h.variables, name)
@@ -267,7 +268,7 @@ func makesProcess(before, verb string) bool {
 }
 
 // flagName matches what stays visible of an argument.
-var flagName = regexp.MustCompile(`^(--[a-z][a-z-]*(=|$)|-[a-z]$)`)
+var flagName = lazy.Regexp(`^(--[a-z][a-z-]*(=|$)|-[a-z]$)`)
 
 // argument returns a word with variables in place of its text.
 func (h *hider) argument(w word) string {
@@ -276,7 +277,7 @@ func (h *hider) argument(w word) string {
 		return w.raw
 	}
 	result := ""
-	if name := flagName.FindString(w.text); name != "" {
+	if name := flagName().FindString(w.text); name != "" {
 		result = name
 		pieces[0].text = pieces[0].text[len(name):]
 	}
@@ -374,7 +375,7 @@ func (h *hider) export(a assignment) string {
 }
 
 // switches are the flags of "podman run" and "podman exec" that take no value.
-var switches = regexp.MustCompile(`^-[diPqt]+$|^--(detach|disable-content-trust|env-host|http-proxy|init|interactive|no-[a-z]+|oom-kill-disable|` +
+var switches = lazy.Regexp(`^-[diPqt]+$|^--(detach|disable-content-trust|env-host|http-proxy|init|interactive|no-[a-z]+|oom-kill-disable|` +
 	`passwd|privileged|publish-all|quiet|read-only|read-only-tmpfs|replace|rm|rmi|rootfs|sig-proxy|tls-verify|tty|unsetenv-all)$`)
 
 // findAssignments reads the flags before the image. A file that is named at the index end comes after all others, so
@@ -383,7 +384,7 @@ func findAssignments(words []word) (all []assignment, end int) {
 	for first := 0; first < len(words) && strings.HasPrefix(words[first].text, "-") && words[first].text != "--"; {
 		flag, value, isJoined := strings.Cut(words[first].text, "=")
 		next := first + 1
-		if !isJoined && !switches.MatchString(flag) && next < len(words) {
+		if !isJoined && !switches().MatchString(flag) && next < len(words) {
 			value = words[next].text
 			next++
 		}
@@ -401,17 +402,17 @@ func findAssignments(words []word) (all []assignment, end int) {
 	return all, end
 }
 
-var oneLine = regexp.MustCompile(`^[^\s#=][^\s=]*=[^\r\n]*$`)
+var oneLine = lazy.Regexp(`^[^\s#=][^\s=]*=[^\r\n]*$`)
 
 // fitsLine reports whether Podman reads NAME=VALUE unchanged from a line of a file.
-func fitsLine(text string) bool { return len(text) < 32<<10 && oneLine.MatchString(text) }
+func fitsLine(text string) bool { return len(text) < 32<<10 && oneLine().MatchString(text) }
 
 // hideInCommand returns the flags for the variables of "podman exec", and the words that must come before Podman.
 // These are a script that deletes itself.
 func (r *Runner) hideInCommand(variables []string) (launcher, flags []string, err error) {
 	exports := ""
 	for _, text := range variables {
-		if name, value, hasValue := strings.Cut(text, "="); hasValue && identifier.MatchString(name) && podman.MayExport(name) {
+		if name, value, hasValue := strings.Cut(text, "="); hasValue && identifier().MatchString(name) && podman.MayExport(name) {
 			exports += fmt.Sprintf("%s=\"%s\" ", name, escapeInQuotes(value))
 			text = name
 		}

@@ -170,7 +170,7 @@ func (r *Runner) mayHaveAnonymousVolumes(ctx context.Context) bool {
 		return true
 	}
 	all, err := os.ReadDir(dir)
-	return err != nil || slices.ContainsFunc(all, func(e fs.DirEntry) bool { return anonymousVolume.MatchString(e.Name()) })
+	return err != nil || slices.ContainsFunc(all, func(e fs.DirEntry) bool { return anonymousVolume().MatchString(e.Name()) })
 }
 
 // errNoInspection may mean that a container was just being removed. A later list then lacks it.
@@ -209,7 +209,7 @@ func (q *quadlet) anonymousVolumes(ctx context.Context, others []string) (map[st
 func (c *inspection) anonymousVolumes() map[string]string {
 	volumes := map[string]string{}
 	for _, m := range c.Mounts {
-		if anonymousVolume.MatchString(m.Name) {
+		if anonymousVolume().MatchString(m.Name) {
 			volumes[path.Join("/", m.Destination)] = m.Name
 		}
 	}

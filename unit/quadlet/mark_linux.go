@@ -8,9 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"golang.org/x/sys/unix"
 
@@ -124,7 +125,7 @@ func (r *Runner) placeOf(ctx context.Context, v unit.Volume) (string, error) {
 	return path, err
 }
 
-var mounts = regexp.MustCompile(`(?i)^(Requires|Wants|BindsTo|Exec(Condition|StartPre))=.*(mount|crypt|luks|fuse|sshfs|rclone|nfs|zfs)`)
+var mounts = lazy.Regexp(`(?i)^(Requires|Wants|BindsTo|Exec(Condition|StartPre))=.*(mount|crypt|luks|fuse|sshfs|rclone|nfs|zfs)`)
 
 // MayMount implements [unit.Containers].
 func (r *Runner) MayMount(u unit.Unit, v unit.Volume) bool {
@@ -133,7 +134,7 @@ func (r *Runner) MayMount(u unit.Unit, v unit.Volume) bool {
 	}
 	for _, p := range unpack(u).Parts {
 		for _, o := range p.Options {
-			if mounts.MatchString(o.Name + "=" + o.Value) {
+			if mounts().MatchString(o.Name + "=" + o.Value) {
 				return true
 			}
 		}

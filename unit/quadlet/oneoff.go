@@ -6,9 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
@@ -46,7 +47,7 @@ func OneOff(service unit.Unit, o OneOffOptions) (unit.Unit, error) {
 }
 
 // plainValue matches a text that means the same to Podman's generator and to systemd.
-var plainValue = regexp.MustCompile(`^[\pL\pN_./:@+-]*$`)
+var plainValue = lazy.Regexp(`^[\pL\pN_./:@+-]*$`)
 
 func oneOffSettings(stem string, o OneOffOptions) ([]unit.Option, error) {
 	settings := []unit.Option{
@@ -59,9 +60,9 @@ func oneOffSettings(stem string, o OneOffOptions) ([]unit.Option, error) {
 		{Section: composefile.Section, Name: "OneOff", Value: "yes"},
 	}
 	switch {
-	case !plainValue.MatchString(o.User):
+	case !plainValue().MatchString(o.User):
 		return nil, fmt.Errorf("the user %q is not NAME or NAME:GROUP", o.User)
-	case !plainValue.MatchString(o.WorkingDir) || o.WorkingDir != "" && !path.IsAbs(o.WorkingDir):
+	case !plainValue().MatchString(o.WorkingDir) || o.WorkingDir != "" && !path.IsAbs(o.WorkingDir):
 		return nil, fmt.Errorf("the working folder %q is not an absolute path without spaces and special characters", o.WorkingDir)
 	}
 	if o.User != "" {
@@ -88,8 +89,8 @@ var droppedInOneOff = map[string][]string{
 
 // The translation writes each flag on a line of its own.
 var (
-	droppedFlag    = regexp.MustCompile(`^--(sdnotify|stop-signal|stop-timeout|tty)=\S+$`)
-	entrypointFlag = regexp.MustCompile(`^("?)--entrypoint=`)
+	droppedFlag    = lazy.Regexp(`^--(sdnotify|stop-signal|stop-timeout|tty)=\S+$`)
+	entrypointFlag = lazy.Regexp(`^("?)--entrypoint=`)
 )
 
 func forOneOff(options []unit.Option) (kept []unit.Option) {
@@ -99,10 +100,10 @@ func forOneOff(options []unit.Option) (kept []unit.Option) {
 		case isLimited && !slices.Contains(keys, o.Name), slices.Contains(droppedInOneOff[o.Section], o.Name):
 			continue
 		case o.Section != "Container":
-		case strings.HasPrefix(o.Name, "Health"), o.Name == "PodmanArgs" && droppedFlag.MatchString(o.Value):
+		case strings.HasPrefix(o.Name, "Health"), o.Name == "PodmanArgs" && droppedFlag().MatchString(o.Value):
 			continue
 		case o.Name == "PodmanArgs":
-			o.Value = entrypointFlag.ReplaceAllString(o.Value, "${1}--label="+entrypointLabel+"=")
+			o.Value = entrypointFlag().ReplaceAllString(o.Value, "${1}--label="+entrypointLabel+"=")
 		case o.Name == "Label" && o.Value == "com.docker.compose.oneoff=False":
 			o.Value = "com.docker.compose.oneoff=True"
 		}

@@ -3,7 +3,8 @@ package quadlet
 import (
 	"fmt"
 	"path/filepath"
-	"regexp"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/unit/internal/bundlefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -44,13 +45,13 @@ func (r *Runner) overrideSettings() (podman.Option, error) {
 func (r *Runner) ownNetworkSettings(arguments string) (podman.Option, error) {
 	const ownHosts = `base_hosts_file = "none"`
 	const ping = `default_sysctls = ["net.ipv4.ping_group_range=0 65535", {append = true}]`
-	if userNamespaceFlag.MatchString(arguments) {
+	if userNamespaceFlag().MatchString(arguments) {
 		return r.writeOverride(".containers-own-users.conf", ownHosts)
 	}
 	return r.writeOverride(".containers-own-network.conf", ownHosts+"\n"+ping)
 }
 
-var userNamespaceFlag = regexp.MustCompile(`(^|[\s"])--(userns|[ug]idmap|sub[ug]idname)\b`)
+var userNamespaceFlag = lazy.Regexp(`(^|[\s"])--(userns|[ug]idmap|sub[ug]idname)\b`)
 
 func (r *Runner) writeOverride(name, setting string) (podman.Option, error) {
 	file := filepath.Join(r.cfg.Dir, name)

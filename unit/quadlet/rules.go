@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/text/lazy"
+
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/host/command"
@@ -149,10 +151,10 @@ func (r *Runner) installRules(q *quadlet, b podman.Bundle, members []member) (op
 	return append(options, resolver...), err
 }
 
-var deviceName = regexp.MustCompile(`^[\w.-]{1,15}$`)
+var deviceName = lazy.Regexp(`^[\w.-]{1,15}$`)
 
 func (r *Runner) chainsOf(m member) (string, error) {
-	if !deviceName.MatchString(m.Device) {
+	if !deviceName().MatchString(m.Device) {
 		return "", fmt.Errorf("the network %s has the invalid name %q for its bridge", m.Name, m.Device)
 	}
 	if podman.IsTrue(m.file.Value(composefile.Section, composefile.IsolateKey)) {

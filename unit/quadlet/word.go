@@ -1,11 +1,12 @@
 package quadlet
 
 import (
-	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // word is a word of a setting such as ExecStart= or Environment=, see systemd.syntax(7).
@@ -91,19 +92,19 @@ type piece struct {
 }
 
 var (
-	escapeOrReference = regexp.MustCompile(`%%|\$\$|%[0-9A-Za-z]|\$\{(\w+\})?`)
+	escapeOrReference = lazy.Regexp(`%%|\$\$|%[0-9A-Za-z]|\$\{(\w+\})?`)
 	// wholeVariable matches a word such as $OPTIONS, which systemd splits into several.
-	wholeVariable = regexp.MustCompile(`^\$([^{$]|$)`)
+	wholeVariable = lazy.Regexp(`^\$([^{$]|$)`)
 )
 
 // piecesOf splits the text of a word into literal text and references. It returns nil if only systemd can read it.
 func piecesOf(text string) (pieces []piece) {
-	if wholeVariable.MatchString(text) {
+	if wholeVariable().MatchString(text) {
 		return nil
 	}
 	literal := ""
 	for {
-		at := escapeOrReference.FindStringIndex(text)
+		at := escapeOrReference().FindStringIndex(text)
 		if at == nil {
 			return appendLiteral(pieces, literal+text)
 		}

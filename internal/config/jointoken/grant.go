@@ -2,8 +2,9 @@ package jointoken
 
 import (
 	"errors"
-	"regexp"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Grant is the token of a person or a program: G1.CA.SECRET.
@@ -12,14 +13,14 @@ type Grant struct {
 	CA, Secret string
 }
 
-var grantFormat = regexp.MustCompile(`^G1\.([A-Z2-7]{26})\.([A-Z2-7]{26})$`)
+var grantFormat = lazy.Regexp(`^G1\.([A-Z2-7]{26})\.([A-Z2-7]{26})$`)
 
 // IsGrant reports whether a token is meant as a grant. It may still be malformed.
 func IsGrant(text string) bool { return strings.HasPrefix(text, "G1.") }
 
 // ParseGrant parses the result of [Grant.String].
 func ParseGrant(text string) (Grant, error) {
-	parts := grantFormat.FindStringSubmatch(text)
+	parts := grantFormat().FindStringSubmatch(text)
 	if parts == nil {
 		return Grant{}, errors.New("malformed grant: want G1 and two groups of 26 characters, separated by dots")
 	}

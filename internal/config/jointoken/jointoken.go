@@ -18,9 +18,10 @@ import (
 	"encoding/base32"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Token lets one machine join.
@@ -33,17 +34,17 @@ type Token struct {
 }
 
 var (
-	tokenFormat = regexp.MustCompile(`^(?:S1\.([A-Z2-7]{26})|S2)\.([A-Z2-7]{26})\.([A-Z2-7]{26})$`)
-	keyFormat   = regexp.MustCompile(`^K1\.([A-Z2-7]{26})\.([1-9][0-9]{0,3})\.([0-9]{1,11})$`)
-	anyFormat   = regexp.MustCompile(`\b(S1|S2|K1)\.[A-Z2-7]{26}\.`)
+	tokenFormat = lazy.Regexp(`^(?:S1\.([A-Z2-7]{26})|S2)\.([A-Z2-7]{26})\.([A-Z2-7]{26})$`)
+	keyFormat   = lazy.Regexp(`^K1\.([A-Z2-7]{26})\.([1-9][0-9]{0,3})\.([0-9]{1,11})$`)
+	anyFormat   = lazy.Regexp(`\b(S1|S2|K1)\.[A-Z2-7]{26}\.`)
 )
 
 // IsIn reports whether a text contains a token or a key.
-func IsIn(text string) bool { return anyFormat.MatchString(text) }
+func IsIn(text string) bool { return anyFormat().MatchString(text) }
 
 // Parse parses the result of [Token.String].
 func Parse(text string) (Token, error) {
-	parts := tokenFormat.FindStringSubmatch(text)
+	parts := tokenFormat().FindStringSubmatch(text)
 	if parts == nil {
 		return Token{}, fmt.Errorf("malformed token: want S1 and three groups of %d characters, or S2 and two, separated by dots", hashLen)
 	}
@@ -80,7 +81,7 @@ func NewKey(count int, expires time.Time) (Key, error) {
 
 // ParseKey parses the result of [Key.String].
 func ParseKey(text string) (Key, error) {
-	parts := keyFormat.FindStringSubmatch(text)
+	parts := keyFormat().FindStringSubmatch(text)
 	if parts == nil {
 		return Key{}, errors.New("malformed join key: want K1 and three groups, as coreos-cloudinit -render-cluster writes it")
 	}

@@ -8,13 +8,15 @@ import (
 	"path"
 	"regexp"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 var (
 	// runStep matches a RUN instruction with its continued lines, and the comments between these.
-	runStep   = regexp.MustCompile(`(?im)^[ \t]*RUN\b(?:.*\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*`)
-	heredoc   = regexp.MustCompile(`[^<]<<-?["']?([A-Za-z_][\w.-]*)`)
-	mountFlag = regexp.MustCompile(`--mount=(\S+)`)
+	runStep   = lazy.Regexp(`(?im)^[ \t]*RUN\b(?:.*\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*`)
+	heredoc   = lazy.Regexp(`[^<]<<-?["']?([A-Za-z_][\w.-]*)`)
+	mountFlag = lazy.Regexp(`--mount=(\S+)`)
 )
 
 // AddCacheKeys returns a Dockerfile in which each RUN depends on all its inputs. Podman's cache overlooks the text
@@ -23,14 +25,14 @@ var (
 func AddCacheKeys(ctx context.Context, dockerfile []byte, files fs.FS) ([]byte, error) {
 	var result []byte
 	for rest := string(dockerfile); ; {
-		at := runStep.FindStringIndex(rest)
+		at := runStep().FindStringIndex(rest)
 		if at == nil {
 			return append(result, rest...), nil
 		}
 		step := rest[at[0]:at[1]]
 		inputs := documentsOf(step, rest[at[1]:])
 		end := at[1] + len(inputs)
-		for _, m := range mountFlag.FindAllStringSubmatch(step, -1) {
+		for _, m := range mountFlag().FindAllStringSubmatch(step, -1) {
 			sum, err := sumOfMount(ctx, m[1], string(dockerfile), files)
 			if err != nil {
 				return nil, err
@@ -49,7 +51,7 @@ func AddCacheKeys(ctx context.Context, dockerfile []byte, files fs.FS) ([]byte, 
 // documentsOf returns the beginning of the text after a step that belongs to its here-documents.
 func documentsOf(step, after string) string {
 	end := 0
-	for _, m := range heredoc.FindAllStringSubmatch(step, -1) {
+	for _, m := range heredoc().FindAllStringSubmatch(step, -1) {
 		last := regexp.MustCompile(`(?m)^\t*` + regexp.QuoteMeta(m[1]) + `\r?$`)
 		if at := last.FindStringIndex(after[end:]); at != nil {
 			end += at[1]

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // dockerfile has the structure of a Dockerfile, as far as Mend and Differences need it.
@@ -33,10 +35,10 @@ type stage struct {
 
 var (
 	// instructionText matches the lines before an instruction, and the instruction with its continued lines.
-	instructionText = regexp.MustCompile(`^(\x{FEFF}?(?:[ \t\r]*(?:#.*)?(?:\n|$))*)((?:.*\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*)`)
-	continuation    = regexp.MustCompile(`\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*`)
-	quotedWord      = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"|'[^']*'|\\.|\S)+`)
-	otherEscape     = regexp.MustCompile("(?im)^\\x{FEFF}?#\\s*escape\\s*=\\s*`")
+	instructionText = lazy.Regexp(`^(\x{FEFF}?(?:[ \t\r]*(?:#.*)?(?:\n|$))*)((?:.*\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*)`)
+	continuation    = lazy.Regexp(`\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*`)
+	quotedWord      = lazy.Regexp(`(?:"(?:[^"\\]|\\.)*"|'[^']*'|\\.|\S)+`)
+	otherEscape     = lazy.Regexp("(?im)^\\x{FEFF}?#\\s*escape\\s*=\\s*`")
 )
 
 // parseDockerfile reads the Dockerfile of a build. A file with another escape character has no instructions.
@@ -50,14 +52,14 @@ func parseDockerfile(b Build) (d dockerfile) {
 		}
 	}
 	d.globals = map[string]string{"TARGETARCH": cmp.Or(arguments["TARGETARCH"], b.Arch)}
-	if otherEscape.MatchString(text) {
+	if otherEscape().MatchString(text) {
 		return d
 	}
 	for line := 1; text != ""; {
-		m := instructionText.FindStringSubmatch(text)
+		m := instructionText().FindStringSubmatch(text)
 		next := &instruction{line: line + strings.Count(m[1], "\n"), before: m[1], text: m[2]}
-		joined := continuation.ReplaceAllString(next.text, "")
-		if words := quotedWord.FindAllString(joined, -1); words != nil {
+		joined := continuation().ReplaceAllString(next.text, "")
+		if words := quotedWord().FindAllString(joined, -1); words != nil {
 			next.keyword = strings.ToUpper(words[0])
 			next.words = words[1:]
 		}
@@ -100,13 +102,13 @@ func (d *dockerfile) add(next *instruction, arguments map[string]string) {
 }
 
 // openArgument matches what expand does not know: a modifier such as ":+", and the arguments about the platform.
-var openArgument = regexp.MustCompile(`\W|^(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)$`)
+var openArgument = lazy.Regexp(`\W|^(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)$`)
 
 // expand replaces the global arguments in a word. It leaves a $ for an unknown value, so that no stage has the name.
 func (d dockerfile) expand(word string) string {
 	return os.Expand(strings.Trim(word, `"'`), func(name string) string {
 		name, otherwise, _ := strings.Cut(name, ":-")
-		if d.globals[name] == "" && openArgument.MatchString(name) {
+		if d.globals[name] == "" && openArgument().MatchString(name) {
 			return "$"
 		}
 		return cmp.Or(d.globals[name], otherwise)

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Podman reads some Dockerfiles otherwise than Docker does. Mend rewrites those forms that have an equal for Podman.
@@ -75,15 +77,15 @@ func Mend(b Build, files fs.FS) Build {
 
 var (
 	// needlessFlag matches the flags that Podman may refuse, and that leave the files of the image as they are.
-	needlessFlag = regexp.MustCompile(`^((COPY|ADD) --link(=.*)?|HEALTHCHECK --start-interval=.*)$`)
-	stageInFlag  = regexp.MustCompile(`^(--from=|--mount=(?:.*,)?from=)([^,]+)(.*)$`)
+	needlessFlag = lazy.Regexp(`^((COPY|ADD) --link(=.*)?|HEALTHCHECK --start-interval=.*)$`)
+	stageInFlag  = lazy.Regexp(`^(--from=|--mount=(?:.*,)?from=)([^,]+)(.*)$`)
 )
 
 func (d dockerfile) mendFlags(i *instruction) {
 	for _, flag := range i.flags {
-		if m := stageInFlag.FindStringSubmatch(flag); m != nil && d.stage(m[2]) != nil {
+		if m := stageInFlag().FindStringSubmatch(flag); m != nil && d.stage(m[2]) != nil {
 			i.replace(flag, m[1]+d.stage(m[2]).name+m[3])
-		} else if needlessFlag.MatchString(i.keyword + " " + flag) {
+		} else if needlessFlag().MatchString(i.keyword + " " + flag) {
 			i.replace(flag, "")
 		}
 	}

@@ -2,9 +2,10 @@ package composefile
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // CompletionSection has what only the cluster can tell about a service. A plan adds it to the stored unit, and
@@ -54,7 +55,7 @@ func ReadCompletion(values func(section, key string) []string) (c Completion) {
 		}
 	}
 	for _, line := range values(CompletionSection, "Check") {
-		if _, err := fmt.Sscanf(line, "%q", &first); err == nil && checkSetting.MatchString(first) {
+		if _, err := fmt.Sscanf(line, "%q", &first); err == nil && checkSetting().MatchString(first) {
 			c.Check = append(c.Check, first)
 		}
 	}
@@ -66,7 +67,7 @@ func ReadCompletion(values func(section, key string) []string) (c Completion) {
 	return c
 }
 
-var checkSetting = regexp.MustCompile(`^Health\w+=.+$`)
+var checkSetting = lazy.Regexp(`^Health\w+=.+$`)
 
 // Write passes each line of the section to a callback.
 func (c Completion) Write(add func(key, value string)) {
@@ -87,15 +88,17 @@ func (c Completion) Write(add func(key, value string)) {
 	}
 }
 
-var mountable = regexp.MustCompile(`^/[^\pC:\\"]*[^\pC\pZ:\\"]$`)
+var mountable = lazy.Regexp(`^/[^\pC:\\"]*[^\pC\pZ:\\"]$`)
 
 // CanMountAt reports whether a Volume= of Quadlet can have a path as its target.
-func CanMountAt(target string) bool { return len(target) <= maxTarget && mountable.MatchString(target) }
+func CanMountAt(target string) bool {
+	return len(target) <= maxTarget && mountable().MatchString(target)
+}
 
 // maxTarget is the longest path of a mount, in bytes.
 const maxTarget = 1000
 
-var notInName = regexp.MustCompile(`[^\w.-]+`)
+var notInName = lazy.Regexp(`[^\w.-]+`)
 
 // VolumeName returns the name of a volume that has none in the Compose file: shop_db_var_lib_db for /var/lib/db.
 // Each further replica of a service has its own: its key is "db.2".
@@ -118,4 +121,4 @@ func AvoidTaken(name string, taken []string) string {
 }
 
 // NamePart replaces the characters that the name of a volume or of a generated file cannot have.
-func NamePart(text string) string { return notInName.ReplaceAllString(text, "-") }
+func NamePart(text string) string { return notInName().ReplaceAllString(text, "-") }

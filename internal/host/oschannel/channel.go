@@ -19,9 +19,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/host/command"
 )
@@ -192,7 +193,7 @@ func (c Channel) open(ctx context.Context, name string) (r io.ReadCloser, size i
 }
 
 // armoredKey matches the base64 lines of a key, between the headers and the checksum (RFC 4880, section 6.2).
-var armoredKey = regexp.MustCompile(`-----BEGIN PGP PUBLIC KEY BLOCK-----\s+(?:.*: .*\s+)*((?:[A-Za-z0-9+/]+=*\s+)+)`)
+var armoredKey = lazy.Regexp(`-----BEGIN PGP PUBLIC KEY BLOCK-----\s+(?:.*: .*\s+)*((?:[A-Za-z0-9+/]+=*\s+)+)`)
 
 // keys returns the trusted keys in binary form, the only form that gpgv reads.
 func (c Channel) keys() ([]byte, error) {
@@ -207,7 +208,7 @@ func (c Channel) keys() ([]byte, error) {
 		return nil, fmt.Errorf("cannot read the trusted keys: %w", err)
 	}
 	var keys []byte
-	for _, m := range armoredKey.FindAllSubmatch(data, -1) {
+	for _, m := range armoredKey().FindAllSubmatch(data, -1) {
 		if keys, err = base64.StdEncoding.AppendDecode(keys, bytes.Join(bytes.Fields(m[1]), nil)); err != nil {
 			return nil, fmt.Errorf("%s: invalid key: %w", c.Keyring, err)
 		}

@@ -3,17 +3,18 @@ package oschannel
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // List maps the name of each file of a channel to its SHA-256, in lower-case hexadecimal.
 type List map[string]string
 
 var (
-	listLine = regexp.MustCompile(`^([0-9a-fA-F]{64}) [ *]([^./\\\x00-\x20][^/\\\x00-\x1f]*)$`)
-	fileName = regexp.MustCompile(`^strake_(` + versionPattern + `)(?:_[0-9a-fA-F-]+)?(\.[a-z].*)$`)
+	listLine = lazy.Regexp(`^([0-9a-fA-F]{64}) [ *]([^./\\\x00-\x20][^/\\\x00-\x1f]*)$`)
+	fileName = lazy.Regexp(`^strake_(` + versionPattern + `)(?:_[0-9a-fA-F-]+)?(\.[a-z].*)$`)
 )
 
 // Name returns the name of a version's file. The names of the partitions also contain a UUID.
@@ -23,7 +24,7 @@ func Name(version, suffix string) string { return "strake_" + version + suffix }
 func (l List) Newest(suffix string) string {
 	newest := ""
 	for _, name := range slices.Sorted(maps.Keys(l)) {
-		if m := fileName.FindStringSubmatch(name); m != nil && m[2] == suffix && Compare(m[1], newest) > 0 {
+		if m := fileName().FindStringSubmatch(name); m != nil && m[2] == suffix && Compare(m[1], newest) > 0 {
 			newest = m[1]
 		}
 	}
@@ -37,7 +38,7 @@ func parseList(text string) (List, error) {
 		if line == "" {
 			continue
 		}
-		m := listLine.FindStringSubmatch(line)
+		m := listLine().FindStringSubmatch(line)
 		if m == nil {
 			return nil, fmt.Errorf("%d: expected a SHA-256 and a file name", i+1)
 		}

@@ -7,10 +7,11 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/text/usertext"
 )
@@ -18,13 +19,13 @@ import (
 const versionPattern = `[0-9]+(?:\.[0-9]+)*`
 
 var (
-	versionName = regexp.MustCompile(`^` + versionPattern + `$`)
-	channelName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
+	versionName = lazy.Regexp(`^` + versionPattern + `$`)
+	channelName = lazy.Regexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 )
 
 // CheckVersion returns an error unless the version is numbers with dots.
 func CheckVersion(version string) error {
-	if !versionName.MatchString(version) {
+	if !versionName().MatchString(version) {
 		return fmt.Errorf("invalid version %q: use numbers with dots, such as 2026.12.25.1", version)
 	}
 	return nil
@@ -32,7 +33,7 @@ func CheckVersion(version string) error {
 
 // CheckChannel returns an error unless the name is usable as one part of a URL or a path.
 func CheckChannel(name string) error {
-	if !channelName.MatchString(name) {
+	if !channelName().MatchString(name) {
 		return fmt.Errorf("invalid channel %q: use a name such as stable, beta or alpha", name)
 	}
 	return nil

@@ -4,8 +4,9 @@ package localclient
 
 import (
 	"errors"
-	"regexp"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Place is what the path of a control group says about its processes.
@@ -20,8 +21,8 @@ type Place struct {
 
 var (
 	// containerGroup matches the groups that Podman, Buildah, Docker, containerd, CRI-O, LXC and nspawn make.
-	containerGroup = regexp.MustCompile(`[0-9a-f]{64}|:docker:|^(libpod[-_]|buildah-|crun-|runc-|kubepods|lxc[.-])|^(docker|lxc|payload|machine\.slice)$`)
-	podmanGroup    = regexp.MustCompile(`^libpod-(?:payload-)?([0-9a-f]{64})(?:\.scope)?$`)
+	containerGroup = lazy.Regexp(`[0-9a-f]{64}|:docker:|^(libpod[-_]|buildah-|crun-|runc-|kubepods|lxc[.-])|^(docker|lxc|payload|machine\.slice)$`)
+	podmanGroup    = lazy.Regexp(`^libpod-(?:payload-)?([0-9a-f]{64})(?:\.scope)?$`)
 )
 
 // Locate reads a path such as /system.slice/web.service/libpod-payload-ID. It ignores all below the group of a
@@ -34,11 +35,11 @@ func Locate(cgroup string) (p Place) {
 			}
 			continue
 		}
-		if !containerGroup.MatchString(name) {
+		if !containerGroup().MatchString(name) {
 			continue
 		}
 		p.InContainer = true
-		if m := podmanGroup.FindStringSubmatch(name); m != nil {
+		if m := podmanGroup().FindStringSubmatch(name); m != nil {
 			p.PodmanID = m[1]
 		}
 		isParent := strings.HasSuffix(name, ".slice") || name == "libpod_parent"

@@ -2,7 +2,8 @@ package localclient
 
 import (
 	"os"
-	"regexp"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // Server is the process behind a socket that listens.
@@ -16,8 +17,8 @@ type Server struct {
 }
 
 var (
-	dockerGroup = regexp.MustCompile(`/docker[-/]([0-9a-f]{64})`)
-	statusLines = regexp.MustCompile(`(?s)^Name:\t([^\n]*)\n.*\nPPid:\t(\d+)\n`)
+	dockerGroup = lazy.Regexp(`/docker[-/]([0-9a-f]{64})`)
+	statusLines = lazy.Regexp(`(?s)^Name:\t([^\n]*)\n.*\nPPid:\t(\d+)\n`)
 )
 
 // ServerOf finds the process that has a socket open.
@@ -37,7 +38,7 @@ func ServerOf(inode uint32) (s Server, _ error) {
 			return s, err
 		}
 		group = below(own, group)
-		if m := dockerGroup.FindStringSubmatch(group); m != nil {
+		if m := dockerGroup().FindStringSubmatch(group); m != nil {
 			s.DockerID = m[1]
 		}
 		place := Locate(group)
@@ -52,7 +53,7 @@ func ServerOf(inode uint32) (s Server, _ error) {
 // readStatus returns the name of a process, and the PID of its parent. Both are empty if the process has ended.
 func readStatus(pid string) (name, parent string) {
 	text, _ := os.ReadFile("/proc/" + pid + "/status")
-	if m := statusLines.FindStringSubmatch(string(text)); m != nil {
+	if m := statusLines().FindStringSubmatch(string(text)); m != nil {
 		return m[1], m[2]
 	}
 	return "", ""

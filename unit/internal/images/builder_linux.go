@@ -14,10 +14,11 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"golang.org/x/sys/unix"
 
@@ -42,7 +43,7 @@ const (
 // [Store.SweepBuilds] at the start and then each hour.
 func (s *Store) Build(ctx context.Context, b unit.Build, o podmanhost.BuildOptions) (id string, err error) {
 	for _, flag := range b.Flags {
-		if !podman.PortableFlag.MatchString(flag) {
+		if !podman.PortableFlag().MatchString(flag) {
 			name, _, _ := strings.Cut(flag, "=")
 			return "", fmt.Errorf("a build cannot have the flag %q, or not with this value", name)
 		}
@@ -206,7 +207,7 @@ func (j *buildJob) useBridge(ctx context.Context, name string) (remove func(), _
 }
 
 // localBase matches a line or a flag that names an image of this machine.
-var localBase = regexp.MustCompile(`(?i)(\bFROM\s+(--\S+\s+)*|=["']?)(localhost/|container-image://)`)
+var localBase = lazy.Regexp(`(?i)(\bFROM\s+(--\S+\s+)*|=["']?)(localhost/|container-image://)`)
 
 // runWithPolicy chooses the pull policy. "always" fails for a base that no registry has, and "newer" ignores a
 // registry that is down. So "newer" is only for a build with a base of this machine.
@@ -214,7 +215,7 @@ func (j *buildJob) runWithPolicy(ctx context.Context, output io.Writer) (string,
 	if !j.Pull {
 		return j.run(ctx, output)
 	}
-	if !localBase.Match(j.Dockerfile) && !slices.ContainsFunc(j.Flags, localBase.MatchString) {
+	if !localBase().Match(j.Dockerfile) && !slices.ContainsFunc(j.Flags, localBase().MatchString) {
 		id, err := j.run(ctx, output, "--pull=always")
 		if err == nil || !strings.Contains(err.Error(), "docker://localhost/") { // a short name may mean a local image
 			return id, err
@@ -309,11 +310,11 @@ type buildLog struct {
 }
 
 // stepDump matches the end of Podman's error for an unknown instruction. It has the values of the build arguments.
-var stepDump = regexp.MustCompile(` &imagebuilder\.Step\{.*`)
+var stepDump = lazy.Regexp(` &imagebuilder\.Step\{.*`)
 
 func (l *buildLog) Write(p []byte) (int, error) {
 	const maxTail = 8 << 10
-	text := stepDump.ReplaceAll(p, nil)
+	text := stepDump().ReplaceAll(p, nil)
 	l.tail = append(l.tail, text...)
 	l.tail = l.tail[max(0, len(l.tail)-maxTail):]
 	if _, err := l.w.Write(text); err != nil { // Podman must not die of a closed pipe
@@ -323,7 +324,7 @@ func (l *buildLog) Write(p []byte) (int, error) {
 }
 
 // commonFailure matches the errors that Docker would have, too.
-var commonFailure = regexp.MustCompile(`while running runtime: exit status|initializing source|copying system image|choosing an image from manifest|` +
+var commonFailure = lazy.Regexp(`while running runtime: exit status|initializing source|copying system image|choosing an image from manifest|` +
 	`no such file or directory|no space left|no stage or image found|target .* was not found`)
 
 func (l *buildLog) failure(exit *exec.ExitError) error {
@@ -332,9 +333,9 @@ func (l *buildLog) failure(exit *exec.ExitError) error {
 		text, _, _ = strings.Cut(string(l.tail[at+len("Error: "):]), "\n")
 	}
 	switch {
-	case needsLogin.MatchString(text) && strings.Contains(text, "initializing source"):
+	case needsLogin().MatchString(text) && strings.Contains(text, "initializing source"):
 		text += "; for a private base, set the secret registry-auth"
-	case !commonFailure.MatchString(text):
+	case !commonFailure().MatchString(text):
 		text += "; if only Docker can build this Dockerfile, name the image in place of the build, and run: docker save IMAGE | fleetctl image load"
 	}
 	return errors.New(text)
@@ -378,7 +379,7 @@ func writeLogins(name string, cluster []byte) error {
 }
 
 // alias matches a line such as "fedora" = "registry.fedoraproject.org/fedora" in a registries.conf.
-var alias = regexp.MustCompile(`(?m)^\s*("[\w./-]+")\s*=`)
+var alias = lazy.Regexp(`(?m)^\s*("[\w./-]+")\s*=`)
 
 // makeDockerHome makes a home in which Podman finds each short name at Docker Hub. Podman has no flag for that, and
 // reads the drop-ins of the home after all other files. All else in the real home still counts, and so do mirrors.
@@ -401,7 +402,7 @@ func makeDockerHome(home string) error {
 		files, _ := filepath.Glob(dir + "/registries.conf.d/*.conf")
 		for _, file := range append(files, dir+"/registries.conf") {
 			text, _ := os.ReadFile(file) // each may be missing
-			for _, m := range alias.FindAllSubmatch(text, -1) {
+			for _, m := range alias().FindAllSubmatch(text, -1) {
 				aliases = append(aliases, string(m[1])+` = ""`+"\n") // an empty value erases it
 			}
 		}

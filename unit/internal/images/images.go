@@ -12,12 +12,13 @@ import (
 	"net/http"
 	"os"
 	"path"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/imagearchive"
 	"github.com/strakeproject/strake/internal/container/podmanhost"
@@ -83,7 +84,7 @@ type Running struct{ Name, ID string }
 
 const byDigest = "_"
 
-var holdTag = regexp.MustCompile(`^(.+):strake-[0-9a-f]{12}(?:-(.+))?$`)
+var holdTag = lazy.Regexp(`^(.+):strake-[0-9a-f]{12}(?:-(.+))?$`)
 
 // Stored has the fields of "podman image inspect" and "podman images" that Store needs.
 type Stored struct {
@@ -175,7 +176,7 @@ func (s *Store) checkLocal(ctx context.Context, name string) error {
 	return nil
 }
 
-var notInStore = regexp.MustCompile(`image not known|no such image`)
+var notInStore = lazy.Regexp(`image not known|no such image`)
 
 // getPinned looks on the machine, then on its peers, and then in the registry. Any digest may belong to another
 // architecture, so it checks each result.
@@ -234,7 +235,7 @@ func (s *Store) pullPinned(ctx context.Context, use podman.ImageUse, want unit.I
 		var image unit.Image
 		image, err = s.pull(ctx, name, use, o, isUseful)
 		switch {
-		case err != nil && !notInRegistry.MatchString(err.Error()):
+		case err != nil && !notInRegistry().MatchString(err.Error()):
 			return unit.Image{}, err
 		case err != nil:
 		case isUseful(image):
@@ -365,7 +366,7 @@ func (i Stored) ownNames() (names []string) {
 		if isCopyTag(hold) {
 			names = append(names, hold)
 		}
-		m := holdTag.FindStringSubmatch(hold)
+		m := holdTag().FindStringSubmatch(hold)
 		for _, name := range i.Names {
 			if m != nil && (name == hold || m[2] != "" && (name == m[1]+":"+m[2] || strings.HasPrefix(name, m[1]+"@"))) && !slices.Contains(names, name) {
 				names = append(names, name)
@@ -382,7 +383,7 @@ func Inspect(ctx context.Context, name string) (Stored, error) {
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
-	if err != nil && !notInStore.MatchString(err.Error()) {
+	if err != nil && !notInStore().MatchString(err.Error()) {
 		return Stored{}, fmt.Errorf("inspect image %s: %w", name, err)
 	}
 	if len(all) == 0 {

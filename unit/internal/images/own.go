@@ -65,7 +65,7 @@ func (s *Store) KeepCopy(ctx context.Context, image unit.Image, id string) error
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	found, err := s.findID(ctx, id)
-	isHeld := slices.ContainsFunc(found.RepoTags, func(tag string) bool { return isCopyTag(tag) || holdTag.MatchString(tag) })
+	isHeld := slices.ContainsFunc(found.RepoTags, func(tag string) bool { return isCopyTag(tag) || holdTag().MatchString(tag) })
 	if err != nil || isHeld {
 		return err
 	}

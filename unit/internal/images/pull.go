@@ -9,10 +9,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 
 	"github.com/strakeproject/strake/internal/container/podmanhost"
 	"github.com/strakeproject/strake/internal/host/command"
@@ -33,12 +34,12 @@ const (
 
 var (
 	// notInRegistry matches the answers of a registry that lacks an image. Some deny the access instead.
-	notInRegistry = regexp.MustCompile(`(?i)manifest unknown|name unknown|not found|denied|no such host`)
-	needsLogin    = regexp.MustCompile(`(?i)unauthorized|authentication required|invalid username|denied`)
+	notInRegistry = lazy.Regexp(`(?i)manifest unknown|name unknown|not found|denied|no such host`)
+	needsLogin    = lazy.Regexp(`(?i)unauthorized|authentication required|invalid username|denied`)
 	// anyLogin matches the errors that another login would get, too.
-	anyLogin  = regexp.MustCompile(`dial tcp|no space left|` + limited.String())
-	limited   = regexp.MustCompile(`(?i:toomanyrequests|too many requests)`)
-	diskError = regexp.MustCompile(`no space left`)
+	anyLogin  = lazy.Regexp(`dial tcp|no space left|` + limited().String())
+	limited   = lazy.Regexp(`(?i:toomanyrequests|too many requests)`)
+	diskError = lazy.Regexp(`no space left`)
 )
 
 // pullResult is the outcome of a pull that must not be repeated yet.
@@ -65,16 +66,16 @@ func (s *Store) pull(ctx context.Context, name string, use podman.ImageUse, o un
 		}
 	}
 	image, err := s.pullNow(ctx, name, use.Flags, o.Login)
-	for err != nil && diskError.MatchString(err.Error()) && s.growRoom(ctx) {
+	for err != nil && diskError().MatchString(err.Error()) && s.growRoom(ctx) {
 		image, err = s.pullNow(ctx, name, use.Flags, o.Login)
 	}
 	var pause time.Duration
 	switch {
 	case err == nil && !isUseful(image):
 		pause = uselessPause
-	case err != nil && diskError.MatchString(err.Error()):
+	case err != nil && diskError().MatchString(err.Error()):
 		pause = diskPause
-	case err != nil && limited.MatchString(err.Error()):
+	case err != nil && limited().MatchString(err.Error()):
 		pause = limitPause
 	}
 	s.paused.Store(key, pullResult{image: image, err: err, until: time.Now().Add(pause)})
@@ -108,7 +109,7 @@ func (s *Store) pullNow(ctx context.Context, name string, flags []string, login 
 func (s *Store) pullWithLogins(ctx context.Context, name string, flags []string, login []byte) (id string, err error) {
 	if len(login) == 0 {
 		id, err = runPull(ctx, name, flags)
-		if lack, ok := errors.AsType[*unit.LackError](err); ok && needsLogin.MatchString(lack.Reason) {
+		if lack, ok := errors.AsType[*unit.LackError](err); ok && needsLogin().MatchString(lack.Reason) {
 			lack.Reason += "; for a private image, set the secret registry-auth"
 		}
 		return id, err
@@ -123,11 +124,11 @@ func (s *Store) pullWithLogins(ctx context.Context, name string, flags []string,
 		return "", err
 	}
 	id, err = runPull(ctx, name, append([]string{"--authfile=" + file.Name()}, flags...)) // the flags of the unit win
-	if _, isLack := errors.AsType[*unit.LackError](err); !isLack || anyLogin.MatchString(err.Error()) {
+	if _, isLack := errors.AsType[*unit.LackError](err); !isLack || anyLogin().MatchString(err.Error()) {
 		return id, err
 	}
 	id, again := runPull(ctx, name, flags)
-	if again != nil && needsLogin.MatchString(again.Error()) {
+	if again != nil && needsLogin().MatchString(again.Error()) {
 		return "", err
 	}
 	return id, again

@@ -2,9 +2,10 @@ package podman
 
 import (
 	"path"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // This file finds the devices and networks that a unit expects on its machine.
@@ -38,7 +39,7 @@ func (b Bundle) Equipment() (e Equipment) {
 			case path.IsAbs(device):
 				source, _, _ := strings.Cut(device, ":")
 				add(&e.Devices, source)
-			case cdiName.MatchString(device):
+			case cdiName().MatchString(device):
 				add(&e.Devices, device)
 			}
 		}
@@ -63,8 +64,8 @@ func (b Bundle) Equipment() (e Equipment) {
 }
 
 var (
-	cdiName       = regexp.MustCompile(`^\w[\w.-]*/[\w.-]+=`)
-	networkCreate = regexp.MustCompile(`\bnetwork\s+create\s([^;&|]*)`)
+	cdiName       = lazy.Regexp(`^\w[\w.-]*/[\w.-]+=`)
+	networkCreate = lazy.Regexp(`\bnetwork\s+create\s([^;&|]*)`)
 )
 
 // MadeNetworks returns the networks that the parts create. For a command, it returns each word that may be the name.
@@ -75,7 +76,7 @@ func (b Bundle) MadeNetworks() (names []string) {
 			names = append(names, name)
 		}
 		for _, line := range slices.Concat(p.Values("Service", "ExecStartPre"), p.Values("Service", "ExecStart")) {
-			for _, m := range networkCreate.FindAllStringSubmatch(p.Expand(line), -1) {
+			for _, m := range networkCreate().FindAllStringSubmatch(p.Expand(line), -1) {
 				names = append(names, strings.FieldsFunc(m[1], func(r rune) bool { return strings.ContainsRune(" \t\"'", r) })...)
 			}
 		}

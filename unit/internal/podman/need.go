@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // This file finds the images and paths that a unit needs from its machine.
@@ -36,20 +37,20 @@ type ImageUse struct {
 
 var (
 	// registryImage matches a name in a registry, without variables. otherSource matches Podman's transports.
-	registryImage = regexp.MustCompile(`^\w[\w.:/@-]*$`)
-	otherSource   = regexp.MustCompile(`^(dir|oci|oci-archive|docker-archive|docker-daemon|containers-storage|sif):`)
+	registryImage = lazy.Regexp(`^\w[\w.:/@-]*$`)
+	otherSource   = lazy.Regexp(`^(dir|oci|oci-archive|docker-archive|docker-daemon|containers-storage|sif):`)
 	// otherImage matches the settings with which a name may mean another image than it does for root.
-	otherImage = regexp.MustCompile(`^(\w+\.(GlobalArgs|ContainersConfModule|AllTags|Arch|OS|Variant)=|` +
+	otherImage = lazy.Regexp(`^(\w+\.(GlobalArgs|ContainersConfModule|AllTags|Arch|OS|Variant)=|` +
 		`Service\.(ExecStart|.*User|Root.*|PAMName)=|Service\.Environment=.*CONTAINERS_|` +
 		`Service\.Exec(Condition|StartPre)=.*(podman|buildah|skopeo)\s.*\b(build|bud|load|import|tag|copy)\s|` +
 		`\w+\.PodmanArgs=.*--(arch|os|variant|platform|rootfs|build|context-dir|all-tags)(=|\s|$))`)
 	// ownPull matches the settings with which the start may succeed where a pull has failed.
-	ownPull = regexp.MustCompile(`^((\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
+	ownPull = lazy.Regexp(`^((\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
 		`Service\.Environment=.*(AUTH|(?i:proxy))|\w+\.PodmanArgs=.*(\$|--signature-policy))`)
-	awaitsPath = regexp.MustCompile(`^Unit\.Condition(Path|File|Directory)\w+=[/%]`)
+	awaitsPath = lazy.Regexp(`^Unit\.Condition(Path|File|Directory)\w+=[/%]`)
 	// makesPaths matches the settings that may create any path. Those that makesFolders matches do no more than that.
-	makesPaths   = regexp.MustCompile(`^Service\.Exec(Condition|StartPre)=`)
-	makesFolders = regexp.MustCompile(`^Service\.((State|Cache|Logs|Configuration)Directory=|ExecStartPre=\S*\b(mkdir|chown|chmod|sleep)\s[^;]*$)`)
+	makesPaths   = lazy.Regexp(`^Service\.Exec(Condition|StartPre)=`)
+	makesFolders = lazy.Regexp(`^Service\.((State|Cache|Logs|Configuration)Directory=|ExecStartPre=\S*\b(mkdir|chown|chmod|sleep)\s[^;]*$)`)
 )
 
 // match returns the key of the first setting for which a callback accepts "SECTION.KEY=VALUE", or "".
@@ -71,18 +72,18 @@ func (p Part) match(accepts func(string) bool) string {
 // Images returns the images of the unit, those of .image files first. It leaves out what the unit builds,
 // or reads from an archive.
 func (b Bundle) Images() (all []ImageUse) {
-	help, mayPull := b.outsideHelp(), func(s string) bool { return ownPull.MatchString(s) && !makesFolders.MatchString(s) }
+	help, mayPull := b.outsideHelp(), func(s string) bool { return ownPull().MatchString(s) && !makesFolders().MatchString(s) }
 	if slices.ContainsFunc(b.Parts, func(p Part) bool { return p.match(mayPull) != "" }) {
 		help = OwnHelp
 	}
 	for _, p := range b.Parts {
 		for _, image := range b.imagesOf(p) {
 			isMade := slices.ContainsFunc(b.Parts, func(o Part) bool { return o.makes(image.Name) })
-			if p.Unit != b.Parts[0].Name || image.Name == "" || isMade || otherSource.MatchString(image.Name) || Section(image.Name) != "" {
+			if p.Unit != b.Parts[0].Name || image.Name == "" || isMade || otherSource().MatchString(image.Name) || Section(image.Name) != "" {
 				continue
 			}
-			use := ImageUse{Image: image, Part: p, Help: help, Obstacle: p.match(otherImage.MatchString)}
-			if !registryImage.MatchString(image.Name) {
+			use := ImageUse{Image: image, Part: p, Help: help, Obstacle: p.match(otherImage().MatchString)}
+			if !registryImage().MatchString(image.Name) {
 				use.Obstacle = "Image"
 			}
 			use.Policy = strings.ToLower(use.Policy)
@@ -151,7 +152,7 @@ func (b Bundle) Helpers() (units []string, isConditional bool) {
 		// A service that waits for a path is down without it. A job is only skipped.
 		isJob := slices.Contains(p.Values("Service", "Type"), "oneshot")
 		if p.match(func(s string) bool {
-			return strings.HasPrefix(s, "Unit.Condition") && (isJob || !awaitsPath.MatchString(s))
+			return strings.HasPrefix(s, "Unit.Condition") && (isJob || !awaitsPath().MatchString(s))
 		}) != "" {
 			isConditional = true
 		}
@@ -207,10 +208,10 @@ func (b Bundle) Paths() (all []string, help Help) {
 	hasMatch := func(accepts func(string) bool) bool {
 		return slices.ContainsFunc(b.Parts, func(p Part) bool { return p.match(accepts) != "" })
 	}
-	if hasMatch(func(s string) bool { return makesPaths.MatchString(s) && !makesFolders.MatchString(s) }) {
+	if hasMatch(func(s string) bool { return makesPaths().MatchString(s) && !makesFolders().MatchString(s) }) {
 		return nil, OwnHelp
 	}
-	mountsExist := !hasMatch(makesFolders.MatchString)
+	mountsExist := !hasMatch(makesFolders().MatchString)
 	for _, p := range b.Parts {
 		if p.Unit != b.Parts[0].Name || !p.HasContainers() {
 			continue

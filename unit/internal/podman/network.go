@@ -2,9 +2,10 @@ package podman
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // A .network file with Driver=overlay spans the machines. Podman has no such driver, and a machine has
@@ -128,15 +129,15 @@ func (p Part) aliases(a Attachment) []string {
 	return all
 }
 
-var domain = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*$`)
+var domain = lazy.Regexp(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*$`)
 
 // IsDomain reports whether a text can be a part of a DNS name. Such a text needs no quotes in any syntax.
-func IsDomain(text string) bool { return len(text) <= 100 && domain.MatchString(text) }
+func IsDomain(text string) bool { return len(text) <= 100 && domain().MatchString(text) }
 
-var hostName = regexp.MustCompile(`^[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?(\.[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?)*$`)
+var hostName = lazy.Regexp(`^[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?(\.[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?)*$`)
 
 // IsSearchDomain reports whether Podman accepts a text for --dns-search.
-func IsSearchDomain(text string) bool { return len(text) <= 100 && hostName.MatchString(text) }
+func IsSearchDomain(text string) bool { return len(text) <= 100 && hostName().MatchString(text) }
 
 // NetworkLabel returns the name of a network as a part of a search domain, which must have no underscore.
 func NetworkLabel(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "--") }

@@ -5,21 +5,22 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // This file gives a unit with Owner= what the owner's rootless Podman would give it. Podman stays root.
 // See "--uidmap" and "--userns" in podman-run(1), and "Specifiers" in systemd.unit(5).
 
-var validOwner = regexp.MustCompile(`^[A-Za-z_][\w.-]*(:(/[\w.@+-]+)+)?$`)
+var validOwner = lazy.Regexp(`^[A-Za-z_][\w.-]*(:(/[\w.@+-]+)+)?$`)
 
 // ParseOwner parses NAME or NAME:HOME. The results are empty for root, and for an invalid value.
 func ParseOwner(value string) (name, home string, ok bool) {
 	name, home, _ = strings.Cut(value, ":")
-	if ok = validOwner.MatchString(value); !ok || name == "root" {
+	if ok = validOwner().MatchString(value); !ok || name == "root" {
 		return "", "", ok
 	}
 	return name, path.Clean(cmp.Or(home, "/home/"+name)), true
@@ -131,7 +132,7 @@ func (p Part) userNS() (mode string, settings map[string]string) {
 }
 
 var (
-	userCommand     = regexp.MustCompile(`^Exec(Condition|StartPre|StartPost|Reload|Stop|StopPost)$`)
+	userCommand     = lazy.Regexp(`^Exec(Condition|StartPre|StartPost|Reload|Stop|StopPost)$`)
 	userDirectories = map[string]string{"StateDirectory": "%S", "CacheDirectory": "%C", "LogsDirectory": "%L", "ConfigurationDirectory": "%E", "RuntimeDirectory": "%t"}
 )
 
@@ -153,7 +154,7 @@ func (p Part) forUser(options []Option, a Account, uid, gid string) (result []Op
 			continue
 		case o.Name == "WorkingDirectory" && o.Text() == "~":
 			o.Value = p.Home
-		case userCommand.MatchString(o.Name) && !strings.Contains(o.Value, "podman"):
+		case userCommand().MatchString(o.Name) && !strings.Contains(o.Value, "podman"):
 			command := strings.TrimLeft(o.Value, "-:+!")
 			o.Value = strings.TrimSuffix(o.Value, command) + "setpriv --reuid=%U --regid=%G --init-groups env HOME=%h USER=%u " + command
 		}
@@ -181,7 +182,7 @@ func total(ranges []Range) (n int) {
 	return n
 }
 
-var mapping = regexp.MustCompile(`^([+ug]*)(\d{1,9}):(@?)(\d{1,9})(?::(\d{1,9}))?$`)
+var mapping = lazy.Regexp(`^([+ug]*)(\d{1,9}):(@?)(\d{1,9})(?::(\d{1,9}))?$`)
 
 // idMap returns the map from a container to the host for one kind of IDs, "u" or "g". Without root, the
 // outer ID of a mapping is a position in the ranges of the user. The mappings of the other kind count if
@@ -190,7 +191,7 @@ func idMap(own, other []string, kind string, ranges []Range) ([]span, error) {
 	var spans []span
 	fills := false
 	for i, text := range slices.Concat(own, other) {
-		m := mapping.FindStringSubmatch(text)
+		m := mapping().FindStringSubmatch(text)
 		if m == nil {
 			return nil, fmt.Errorf("%q is no mapping of IDs such as 0:1:1000", text)
 		}

@@ -1,9 +1,10 @@
 package podman
 
 import (
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/text/lazy"
 )
 
 // RunCommand has the expanded arguments of a "podman run" or "docker run" in a plain service.
@@ -18,11 +19,11 @@ func (p Part) RunCommands() (all []RunCommand) {
 }
 
 // publishFlag needs a colon in the value, because the program in the container may have a flag -p, too.
-var publishFlag = regexp.MustCompile(`(?:^|\s)(?:-[dit]*p|--publish)[=\s]*["']?([^\s"']*:[^\s"']+)`)
+var publishFlag = lazy.Regexp(`(?:^|\s)(?:-[dit]*p|--publish)[=\s]*["']?([^\s"']*:[^\s"']+)`)
 
 // Published returns the published ports in the syntax of PublishPort=.
 func (c RunCommand) Published() (all []string) {
-	for _, m := range publishFlag.FindAllStringSubmatch(string(c), -1) {
+	for _, m := range publishFlag().FindAllStringSubmatch(string(c), -1) {
 		all = append(all, m[1])
 	}
 	return all
@@ -31,5 +32,5 @@ func (c RunCommand) Published() (all []string) {
 // RunsOnHost reports whether the command runs an image on the network of the host.
 func (c RunCommand) RunsOnHost(image string) bool {
 	words := strings.Fields(strings.NewReplacer(`"`, " ", "'", " ").Replace(string(c))) // a shell may run the command
-	return slices.Contains(words, image) && commandOnHost.MatchString("docker run "+string(c))
+	return slices.Contains(words, image) && commandOnHost().MatchString("docker run "+string(c))
 }

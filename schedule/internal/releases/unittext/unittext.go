@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/text/lazy"
+
 	"github.com/strakeproject/strake/internal/container/composefile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -56,8 +58,8 @@ func Diff(name string, old, next *unit.File) string {
 	return diffTexts(before, after, func(label, was, is string) string {
 		file, texts := strings.TrimPrefix(label, name+"/"), was+"\n"+is
 		isUnit := label == name || unit.Name(file).IsQuadlet() || strings.HasSuffix(path.Dir(file), ".d")
-		isEnv := !isUnit && (envName.MatchString(file) || regexp.MustCompile(`EnvironmentFile=.*`+regexp.QuoteMeta(path.Base(file))).MatchString(both))
-		isSecret := secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))
+		isEnv := !isUnit && (envName().MatchString(file) || regexp.MustCompile(`EnvironmentFile=.*`+regexp.QuoteMeta(path.Base(file))).MatchString(both))
+		isSecret := secretName().MatchString(file) || secretText().MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))
 		isConfig := path.Dir(file) == composefile.ConfigFolder
 		canMaskValues := isUnit || isEnv
 		if isConfig || isSecret && !canMaskValues {
@@ -77,9 +79,9 @@ func Diff(name string, old, next *unit.File) string {
 const fromCompose = "\nLabel=strake.expects-lasting-volumes="
 
 var (
-	podmanFlag = regexp.MustCompile(`^PodmanArgs="?--[\w-]+=`)
+	podmanFlag = lazy.Regexp(`^PodmanArgs="?--[\w-]+=`)
 	// plainSetting matches further lines of a Compose service that have only names, numbers and times.
-	plainSetting = regexp.MustCompile(`^((Add|Drop)Capability|DNS\w*|Driver|ExposeHostPort|File|Gateway|Health\w*(Interval|Timeout|Retries|Period)|` +
+	plainSetting = lazy.Regexp(`^((Add|Drop)Capability|DNS\w*|Driver|ExposeHostPort|File|Gateway|Health\w*(Interval|Timeout|Retries|Period)|` +
 		`HostName|ImageTag|Internal|IP\w+|LogDriver|NetworkName|NoNewPrivileges|Notify|PidsLimit|Pull|ReadOnly|RunInit|SetWorkingDirectory|ShmSize|` +
 		`StopTimeout|Subnet|Sysctl|Target|TimeoutStopSec|Timezone|Tmpfs|VolumeName|WorkingDir|` +
 		`Check="Health\w+|` + // it comes from the image
@@ -95,25 +97,25 @@ func maskForCompose(section, text string) string {
 		return text
 	case !isSetting:
 		return hidden
-	case isHarmless(unit.Option{Section: section, Name: key}) || plainSetting.MatchString(text):
+	case isHarmless(unit.Option{Section: section, Name: key}) || plainSetting().MatchString(text):
 		return text
 	}
-	return cmp.Or(buildArgument.FindString(text), podmanFlag.FindString(text), variable.FindString(text)) + hidden
+	return cmp.Or(buildArgument().FindString(text), podmanFlag().FindString(text), variable().FindString(text)) + hidden
 }
 
 const secretWord = `(?i:pass|pwd|secret|token|key|credential|auth|salt|dsn|webhook)`
 
 var (
-	envName     = regexp.MustCompile(`(^|[./])env($|[./])`)
-	secretName  = regexp.MustCompile(secretWord)
-	secretText  = regexp.MustCompile(`PRIVATE KEY|kind:\s*"?Secret\b`)
-	secretValue = regexp.MustCompile(`(` + secretWord + `[\w.-]*(?:["']?\]?\s*[=:>]|["']\s*,)\s*|(?:^\s*|-)[\w-]*` + secretWord + `[\w-]*["\s,]+|\s(?i:password|identified by)\s+)\S.*`)
-	secretNext  = regexp.MustCompile(`\bname:\s*["']?[\w.-]*` + secretWord + `[\w.-]*["']?\s*$`) // a variable of Kubernetes
-	secretBlock = regexp.MustCompile(secretWord + `[\w.-]*["']?\s*[=:>]+\s*(?:[|>][-+\d]*|[\[{(])?\s*$`)
-	urlPassword = regexp.MustCompile(`(://[^:/@\s]*:)\S*@`)
+	envName     = lazy.Regexp(`(^|[./])env($|[./])`)
+	secretName  = lazy.Regexp(secretWord)
+	secretText  = lazy.Regexp(`PRIVATE KEY|kind:\s*"?Secret\b`)
+	secretValue = lazy.Regexp(`(` + secretWord + `[\w.-]*(?:["']?\]?\s*[=:>]|["']\s*,)\s*|(?:^\s*|-)[\w-]*` + secretWord + `[\w-]*["\s,]+|\s(?i:password|identified by)\s+)\S.*`)
+	secretNext  = lazy.Regexp(`\bname:\s*["']?[\w.-]*` + secretWord + `[\w.-]*["']?\s*$`) // a variable of Kubernetes
+	secretBlock = lazy.Regexp(secretWord + `[\w.-]*["']?\s*[=:>]+\s*(?:[|>][-+\d]*|[\[{(])?\s*$`)
+	urlPassword = lazy.Regexp(`(://[^:/@\s]*:)\S*@`)
 	// buildArgument matches a line up to the value of its first build argument.
-	buildArgument = regexp.MustCompile(`^(BuildArg=["']?|.*?--build-arg[= ]+["']?)[\w.-]*=?`)
-	variable      = regexp.MustCompile(`^\s*(?:(?:Environment|Label)="?|export )?[\w.-]+=`)
+	buildArgument = lazy.Regexp(`^(BuildArg=["']?|.*?--build-arg[= ]+["']?)[\w.-]*=?`)
+	variable      = lazy.Regexp(`^\s*(?:(?:Environment|Label)="?|export )?[\w.-]+=`)
 )
 
 // masksOf returns the lines that have something to hide, each with its replacement.
@@ -134,11 +136,11 @@ func masksOf(texts string, isUnit, isEnv, isCompose bool) map[string]string {
 		}
 		shown := text[:indent] + hidden
 		if indent <= blockIndent && !isQuoted && !isContinued {
-			if shown, blockIndent = mask(text, isUnit, isEnv), math.MaxInt; secretBlock.MatchString(text) {
+			if shown, blockIndent = mask(text, isUnit, isEnv), math.MaxInt; secretBlock().MatchString(text) {
 				blockIndent = indent
 			}
 		}
-		if isContinued = shown != text && strings.HasSuffix(text, `\`) || secretNext.MatchString(text); shown != text {
+		if isContinued = shown != text && strings.HasSuffix(text, `\`) || secretNext().MatchString(text); shown != text {
 			masks[text] = shown
 			isQuoted = isQuoted != (strings.Count(text, `"""`)%2 == 1)
 		}
@@ -153,13 +155,13 @@ func mask(text string, isUnit, isEnv bool) string {
 	case isEnv && strings.Trim(text[len(key):], `="' `) == "": // no variable, or the last line of a value in base64
 		return hidden
 	case isEnv:
-		return variable.FindString(text) + hidden
-	case isUnit && buildArgument.MatchString(text):
-		return buildArgument.FindString(text) + hidden
+		return variable().FindString(text) + hidden
+	case isUnit && buildArgument().MatchString(text):
+		return buildArgument().FindString(text) + hidden
 	case isUnit && (key == "Secrets" || isHarmless(unit.Option{Name: key})):
 		return text
 	}
-	return secretValue.ReplaceAllString(urlPassword.ReplaceAllString(text, "${1}"+hidden+"@"), "${1}"+hidden)
+	return secretValue().ReplaceAllString(urlPassword().ReplaceAllString(text, "${1}"+hidden+"@"), "${1}"+hidden)
 }
 
 // textsOf returns the parts of a unit by their labels.
