@@ -53,6 +53,7 @@ type servedCopy struct {
 	desiredUnit           // as it was loaded
 	isUnhealthy bool      // it stops without a drain
 	withdrawn   time.Time // zero while it stays
+	unused      time.Time // when step 2 has ended; zero before
 }
 
 // Withdraw takes the served units of the machine out of service without stopping them, or puts them back.
@@ -123,6 +124,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 			if c.withdrawn = (time.Time{}); isLeaving {
 				c.withdrawn = time.Now()
 			}
+			c.unused = time.Time{}
 			wait.Notify(cs.changed)
 		}
 		if stopping && !c.withdrawn.IsZero() && !failsOver(c.Unit) && !cs.isDrained(ctx, c, actual) {
@@ -145,8 +147,9 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, actual map
 	} else if !cs.isConfirmed(ctx, c, actual) && !cs.alarm.isPast(c.withdrawn.Add(withdrawTime)) {
 		return false
 	}
+	c.unused = cmp.Or(c.unused, time.Now())
 	hasNoneToCount := cs.connections == nil || len(routes) == 0
-	if hasNoneToCount || cs.alarm.isPast(c.withdrawn.Add(withdrawTime+c.Options.DrainTimeout)) {
+	if hasNoneToCount || cs.alarm.isPast(c.unused.Add(c.Options.DrainTimeout)) {
 		return true
 	}
 	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn, isLast), func(ctx context.Context) error {
