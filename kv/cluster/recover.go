@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -388,16 +389,26 @@ func (c *controller) switchStore(ctx context.Context, r *recoveryRecord, before 
 }
 
 // watchForRecovery locks this machine out if the others have recovered without it. A quorum is no proof
-// against that: the lost machines may return together.
+// against that: the lost machines may return together. But a recovery follows a long silence, so with a quorum
+// a machine that has answered gets the next question only after a while.
 func (c *controller) watchForRecovery(ctx context.Context) {
+	var mu sync.Mutex
+	answered := map[trust.Machine]time.Time{} // guarded by mu while the questions run
 	for first := true; c.cfg.RecoveryPort != 0; first = false {
 		machines := slices.Clone(c.id.Machines())
+		maps.DeleteFunc(answered, func(_ trust.Machine, at time.Time) bool { return time.Since(at) >= 30*c.interval() })
 		if !first && !c.cutOff.Load() {
+			machines = slices.DeleteFunc(machines, func(m trust.Machine) bool { return !answered[m].IsZero() })
 			rand.Shuffle(len(machines), func(i, j int) { machines[i], machines[j] = machines[j], machines[i] })
 			machines = machines[:min(len(machines), 5)]
 		}
 		survivors := firstOf(ctx, 1, machines, func(ctx context.Context, m trust.Machine) bool {
 			s, err := c.ask(ctx, m, askState, recoveryRecord{})
+			if err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				answered[m] = time.Now()
+			}
 			return errors.Is(err, ErrRemoved) && s.Version/versionsPerEpoch > c.epoch()
 		})
 		if len(survivors) > 0 {
