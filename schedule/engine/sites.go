@@ -29,6 +29,8 @@ const (
 	// visitsWindow is the time for which a visit counts in a trial, and before it.
 	visitsWindow = 10 * time.Second
 	visitsSpread = 2 * time.Second
+	// enoughVisits is the number of requests that tells something about a version.
+	enoughVisits = 3
 
 	// otherProbers is the length of sitecheck.Inquiry.Others.
 	otherProbers = 2
@@ -40,7 +42,8 @@ const (
 //  1. Before the first relative changes, the leader notes what works: the root of each instance, and the visits.
 //  2. While the units of the trial work, the leader repeats these looks in the background. It asks the new copy
 //     directly, because that may have no visitors yet. Without a response it asks other machines, see sitecheck.Inquiry.
-//  3. The trial passes only while all that worked before works. It fails after trial.WarmUpOf.
+//  3. The trial passes only while all that worked before works. It fails after trial.WarmUpOf. A copy that has passed
+//     without visitors must then answer a few of them, if the site has any.
 //  4. If a site fails while a relative still waits for its turn, the unit passes as a suspect. It goes back with the
 //     next relative that fails, unless a trial has seen the site work before that.
 //
@@ -73,6 +76,7 @@ type siteTrial struct {
 	visitsFrom time.Time // earlier visits have met the old version, or one that was not ready
 	roots      map[siteBackend]*rootSeries
 	visits     map[unit.Frontend]*trial.Check
+	answers    map[unit.Frontend]int64            // of the latest count
 	counting   *look[map[string]sitecheck.Visits] // may be nil
 	nextCount  time.Time
 }
@@ -220,6 +224,12 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 	return hasEvidence && !sitecheck.DoVisitsFail(visits, rootSucceeded, visitsSpread)
 }
 
+// hadVisitors reports whether a site has got enough requests before, and has answered them.
+func (b *siteBaseline) hadVisitors(site unit.Frontend) bool {
+	isAssumed := b.roots == nil
+	return isAssumed || b.visitsWorked(site) && b.visits.result[site.String()].Requests >= enoughVisits
+}
+
 // observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.
 func (ob *observer) observeSites(t *siteTrial, u record.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
 	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == stored.ServingWithdrawn }
@@ -235,6 +245,7 @@ func (ob *observer) observeSites(t *siteTrial, u record.Unit, units []trial.Unit
 			visitsFrom: ob.now,
 			roots:      map[siteBackend]*rootSeries{},
 			visits:     map[unit.Frontend]*trial.Check{},
+			answers:    map[unit.Frontend]int64{},
 		}
 	}
 	relatives := ob.relatives(u)
@@ -245,7 +256,7 @@ func (ob *observer) observeSites(t *siteTrial, u record.Unit, units []trial.Unit
 		b := site.before
 		blame := blameFor(site.Service, u, relatives)
 		if site.failing == nil {
-			passed = passed && site.isFresh
+			passed = passed && site.isFresh && !ob.awaitsVisitors(t, site, units)
 			if site.isFresh && unitsPassed {
 				b.suspects = nil
 			}
@@ -276,6 +287,16 @@ func (ob *observer) observeSites(t *siteTrial, u record.Unit, units []trial.Unit
 		}
 	}
 	return passed, ""
+}
+
+// awaitsVisitors reports whether the visitors of a site have yet to show that a new version works for them. Its trial
+// as a second run has asked only for the root. If they stay away, the wait ends with the grace of the unit.
+func (ob *observer) awaitsVisitors(t *siteTrial, site *siteState, units []trial.Unit) bool {
+	i := slices.IndexFunc(units, func(u trial.Unit) bool { return u.HasPassed })
+	if i < 0 || !site.before.hadVisitors(site.Frontend) || t.answers[site.Frontend] >= enoughVisits {
+		return false
+	}
+	return !ob.isPast(t.begin.Add(trial.Grace(units[i].Unit)))
 }
 
 // siteState is the result of the looks at a site.
@@ -456,7 +477,9 @@ func (ob *observer) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]boo
 		c := cmp.Or(t.visits[site], new(trial.Check))
 		t.visits[site] = c
 		if l := t.counting; isDone {
-			c.Observe(l.begin, l.end, !sitecheck.DoVisitsFail(l.result[site.String()], succeeds, visitsSpread))
+			visits := l.result[site.String()]
+			c.Observe(l.begin, l.end, !sitecheck.DoVisitsFail(visits, succeeds, visitsSpread))
+			t.answers[site] = visits.Answers
 			if t.nextCount.IsZero() || c.Next().Before(t.nextCount) {
 				t.nextCount = c.Next()
 			}

@@ -164,12 +164,14 @@ func (s ModelSites) ProbeFrom(ctx context.Context, _ string, p sitecheck.Probe) 
 	return p.Run(ctx), nil
 }
 
-func (s ModelSites) Visits(context.Context, time.Duration) map[string]sitecheck.Visits {
+func (s ModelSites) Visits(_ context.Context, d time.Duration) map[string]sitecheck.Visits {
+	const pause = 200 * time.Millisecond // between two requests
+	n := int64(d / pause)
 	machine, _, _ := strings.Cut(s.Where("web.service"), " ")
 	kinds := map[string]sitecheck.Visits{
-		"good": {Requests: 50, Answers: 50, Successes: 50, HasWorked: true},
-		"bad":  {Requests: 50, Errors: 50, HasWorked: true},
-		"page": {Requests: 50, Errors: 50, HasWorked: true, Pages: map[uint64]sitecheck.PageVisits{1: {Requests: 50}}},
+		"good": {Requests: n, Answers: n, Successes: n, HasWorked: true},
+		"bad":  {Requests: n, Errors: n, HasWorked: true},
+		"page": {Requests: n, Errors: n, HasWorked: true, Pages: map[uint64]sitecheck.PageVisits{1: {Requests: n}}},
 	}
 	return map[string]sitecheck.Visits{"https://shop.example": kinds[s.Setting("Visits", machine)]}
 }
