@@ -29,7 +29,8 @@ func (r *reconciler) followsStandIn(name string, actual map[string]unit.State) b
 	}
 	s := actual[standIn.Name]
 	_, isUnloading := r.unloading[standIn.Name]
-	return standIn.stored == u.stored && s.Hash == standIn.Hash && s.IsActive() && !isUnloading
+	runsItsFile := s.Hash == standIn.Hash && s.IsActive() && !isUnloading
+	return standIn.stored == u.stored && runsItsFile
 }
 
 // unload first leads the clients of each unit to its stand-in, so that its ports never pause.

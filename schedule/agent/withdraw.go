@@ -94,7 +94,8 @@ func (cs *servedCopies) report(records map[string]unitReport, desired map[string
 			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && procedure.IsTrial(*c.Move, cs.machine) || c.RollingOut() && c.stored == c.Rollout.New && !c.Rollout.Stored.IsProven
-		isUnproven := twin.IsStandIn(name) || c.Move != nil && c.Move.Phase == record.MoveOverlapping && c.Machine != cs.machine
+		isSecondRun := c.Move != nil && c.Move.Phase == record.MoveOverlapping && c.Machine != cs.machine
+		isUnproven := twin.IsStandIn(name) || isSecondRun
 		switch {
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue

@@ -226,8 +226,10 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 
 // hadVisitors reports whether a site has got enough requests before, and has answered them.
 func (b *siteBaseline) hadVisitors(site unit.Frontend) bool {
-	isAssumed := b.roots == nil
-	return isAssumed || b.visitsWorked(site) && b.visits.result[site.String()].Requests >= enoughVisits
+	if b.roots == nil { // the state is assumed
+		return true
+	}
+	return b.visitsWorked(site) && b.visits.result[site.String()].Requests >= enoughVisits
 }
 
 // observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.

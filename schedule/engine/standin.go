@@ -98,8 +98,10 @@ func (mv *mover) needsStandIn(u record.Unit) bool {
 		return isSecondRunOf(*u.Move, u)
 	case !u.RollingOut() || u.Rollout.New != g.Hash:
 		return false
+	case u.Rollout.State == record.RolloutPending:
+		return mv.hasProvenStandIn(u)
 	}
-	return u.Rollout.State == record.RolloutUpdating || u.Rollout.State == record.RolloutPending && mv.hasProvenStandIn(u)
+	return u.Rollout.State == record.RolloutUpdating
 }
 
 // failedRun returns the unit whose journal tells why a rollout has failed.

@@ -27,7 +27,7 @@ import (
 //	addresses        further addresses of its interfaces, for clients that never ask again
 //	published ports  rules of nftables, ahead of Podman's
 //
-// Each run needs its aliases and addresses anew. The loop of Forwards sees to that, and repairs them.
+// A container loses its aliases and further addresses when it restarts. The loop in Forwards adds the missing ones.
 
 // identity is what only one run of a unit can have. It is immutable.
 type identity struct {

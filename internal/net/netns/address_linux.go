@@ -55,7 +55,7 @@ func (n Namespace) AddAddress(addr netip.Addr) error {
 	})
 }
 
-// routeMetric is that of the kernel's route to the subnet of an address.
+// routeMetric returns the metric that the kernel gives to the route of an address's subnet.
 func routeMetric(addr netip.Addr) int {
 	if addr.Is6() {
 		return 256

@@ -75,7 +75,7 @@ func (p Podman) running(network string) map[netip.Addr]string {
 type Names struct {
 	Network string
 	Names   []string // the first one counts as the name of the container
-	// Addresses are the answers. Default: those that Podman has given to the container.
+	// The names resolve to Addresses. Default: the addresses that Podman has given to the container.
 	Addresses []netip.Addr `json:",omitempty"`
 }
 

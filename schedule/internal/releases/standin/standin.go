@@ -5,7 +5,7 @@
 //	its stand-in        ├─ new file, on trial ─┤ gets the requests ─────┘ the same run
 //
 // A stand-in is the second run of a move whose target is its source, see stored.SecondRun. It is no unit of the store: each
-// reader derives it with [Of]. When the old run has ended, the machine makes the run of the stand-in that of the unit.
+// reader derives it with [Of]. When the old run has ended, the unit takes over the running container of the stand-in.
 package standin
 
 import (
